@@ -3,7 +3,7 @@
 use http::Method;
 use ipfs_cluster_protocol::{
     api::{
-        edit::{PinChanges, UnpinnedName},
+        edit::{PinChanges, UnpinnedPin},
         pin::Pin,
         query::{Query, escape_component},
         trash::{TrashEntry, TrashInfo, TrashReport},
@@ -61,7 +61,7 @@ impl Client {
     }
 
     /// Like [`Self::unpin`], for a client with `only-name=true`.
-    pub async fn unpin_name(&self, cid: Cid) -> Result<UnpinnedName, Error> {
+    pub async fn unpin_name(&self, cid: Cid) -> Result<UnpinnedPin, Error> {
         self.get_object(Method::DELETE, &format!("/pins/ipfs/{cid}"))
             .await
     }

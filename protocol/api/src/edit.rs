@@ -90,20 +90,20 @@ impl PinChanges {
     }
 }
 
-/// Response to the unpin of a name.
+/// Response to an unpin.
 #[doc(hidden)]
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
-pub struct UnpinnedName {
-    /// Response to other unpins.
+pub struct UnpinnedPin {
+    /// Pin that was removed, or that stays.
     #[serde(flatten)]
     pub pin: Pin,
-    /// The name, once for each claim that stays without it.
+    /// With `only-name=true`, the name, once for each claim that stays without it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed_names: Vec<RemovedName>,
 }
 
-impl UnpinnedName {
+impl UnpinnedPin {
     #[must_use]
     pub fn new(pin: Pin, removed_names: Vec<RemovedName>) -> Self {
         Self { pin, removed_names }

@@ -54,7 +54,7 @@ pub fn without_names(metadata: &BTreeMap<String, String>) -> BTreeMap<String, St
 pub struct RemovedName {
     /// CID of the pin.
     pub cid: Cid,
-    /// The name.
+    /// Name that the claim has lost.
     pub name: String,
     /// Opaque key of the claim.
     pub owner: String,

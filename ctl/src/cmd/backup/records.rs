@@ -16,7 +16,7 @@ use ipfs_cluster_protocol::{
     },
     records::{
         Record,
-        folder::{Folder, Retention, split_key},
+        folder::{Folder, split_key},
         share::Share,
         version::Version,
     },
@@ -193,9 +193,9 @@ fn warn_of_catalogs(restored: &BTreeMap<String, u64>) {
 /// Names the folders whose next save can end restored versions.
 fn warn_of_excess_versions(folders: &BTreeMap<String, RestoredFolder>) {
     for (key, folder) in folders {
-        let Retention { count, seconds, .. } = folder.retention;
-        if count.or(seconds).is_some()
-            && folder.versions + folder.planned > count.map_or(1, u64::from)
+        if folder
+            .retention
+            .is_exceeded_by(folder.versions + folder.planned)
         {
             let (tenant, name) = split_key(key).unwrap_or_default();
             let flag = tenant.map(|tenant| format!("--tenant {tenant} "));

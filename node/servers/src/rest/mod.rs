@@ -40,7 +40,7 @@ use ipfs_cluster_protocol::{
         content::ContentEntry,
         copies::PinCopies,
         deny::{DenyCheck, DenyRequest, DenyResult, DenylistInfo},
-        edit::PinChanges,
+        edit::{PinChanges, UnpinnedPin},
         event::Event,
         explain::PinExplanation,
         folder::{FolderInfo, PathChange, PlacedFiles},
@@ -331,10 +331,10 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         parameters(&[PIN, KEEP_RULES]), json::<Pin>(), position(), errors(&[400, 404, 410, 500, 503]);
     DELETE "/pins/{hash}" Pin, like_go, tenants => pins::unpin(r).await;
         "unpin", "Unpin a CID; status 409 if only other owners have claims", parameters(&[ONLY_NAME, UNPINNED_NAME]),
-        json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
+        json::<UnpinnedPin>(), position(), errors(&[400, 404, 409, 500, 503]);
     DELETE "/pins/{namespace}/{path}" Pin, like_go, tenants => pins::unpin_path(r).await;
         "unpinPath", "Resolve an IPFS path and unpin the result", parameters(&[ONLY_NAME, UNPINNED_NAME]),
-        json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
+        json::<UnpinnedPin>(), position(), errors(&[400, 404, 409, 500, 503]);
     GET "/ipfs/extra-pins" Admin => pins::list_extra(r).await;
         "extraPins", "List the pins of the peer's IPFS node that the cluster does not assign to it",
         lines::<ExtraPin>(), errors(&[400, 500, 503]);

@@ -10,7 +10,7 @@ use ipfs_cluster_control::cluster::{Cluster, Commit};
 use ipfs_cluster_protocol::{
     api::{
         copies::{CopiesGoal, WAIT_MAX},
-        edit::{PinChanges, UnpinnedName},
+        edit::{PinChanges, UnpinnedPin},
         pin::{Pin, PinOptions},
         selection::is_selection,
         status::{PinTypeFilter, StatusFilter},
@@ -182,28 +182,37 @@ fn only_name(request: &ApiRequest) -> Result<Option<String>, ApiError> {
 }
 
 pub(super) async fn unpin(request: ApiRequest) -> Result<Response, ApiError> {
-    unpin_cid(&request, request.cid().await?).await
+    match name_unpinner(&request)? {
+        Some(cluster) => unpin_name(&cluster, request.cid().await?).await,
+        None => {
+            let (pin, commit) = request.cluster.unpin(request.cid().await?).await?;
+            written(&Pin::from(&pin), commit)
+        }
+    }
 }
 
 pub(super) async fn unpin_path(request: ApiRequest) -> Result<Response, ApiError> {
-    let cid = request.cluster.resolve(request.ipfs_path()?).await?;
-    unpin_cid(&request, cid).await
-}
-
-async fn unpin_cid(request: &ApiRequest, cid: Cid) -> Result<Response, ApiError> {
-    match only_name(request)? {
-        None => {
-            let (pin, commit) = request.cluster.unpin(cid).await?;
+    match (name_unpinner(&request)?, request.ipfs_path()?) {
+        (Some(cluster), path) => unpin_name(&cluster, cluster.resolve(path).await?).await,
+        (None, path) => {
+            let (pin, commit) = request.cluster.unpin_path(path).await?;
             written(&Pin::from(&pin), commit)
         }
-        Some(name) if name.is_empty() => Err(ApiError::bad_request(MISSING_NAME)),
-        Some(name) => {
-            let cluster = request.cluster.clone().unpinning_name(name);
-            let (pin, commit, names) = cluster.unpin_name(cid).await?;
-            let unpinned = UnpinnedName::new(Pin::from(&pin), names);
-            Ok(with_position(ok(&unpinned)?, Some(commit)))
-        }
     }
+}
+
+/// Returns the handle for an unpin that is limited to a name.
+fn name_unpinner(request: &ApiRequest) -> Result<Option<Cluster>, ApiError> {
+    match only_name(request)? {
+        Some(name) if name.is_empty() => Err(ApiError::bad_request(MISSING_NAME)),
+        name => Ok(name.map(|name| request.cluster.clone().unpinning_name(name))),
+    }
+}
+
+async fn unpin_name(cluster: &Cluster, cid: Cid) -> Result<Response, ApiError> {
+    let (pin, commit, names) = cluster.unpin_name(cid).await?;
+    let unpinned = UnpinnedPin::new(Pin::from(&pin), names);
+    Ok(with_position(ok(&unpinned)?, Some(commit)))
 }
 
 fn written(pin: &Pin, commit: Commit) -> Result<Response, ApiError> {

@@ -40,6 +40,15 @@ pub struct Retention {
     pub seconds: Option<NonZeroU64>,
 }
 
+impl Retention {
+    /// Returns whether the oldest of this many versions ends, now or with its age.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_exceeded_by(self, versions: u64) -> bool {
+        self != Self::default() && versions > self.count.map_or(1, u64::from)
+    }
+}
+
 /// Versions that one cluster has saved in a row. The first version starts a branch, and so does the next one after a restore
 /// or a recovery, because another cluster may continue the same history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -74,7 +74,7 @@ impl Cluster {
         &self,
         cid: Cid,
     ) -> Result<(Pin, Commit, Vec<RemovedName>), ClusterError> {
-        self.wait_briefly_for_writes().await;
+        self.wait_for_current_pins().await?;
         let plan = self.name_plan(cid).await?;
         let (pin, commit) = self.unpin(cid).await?;
         let kept_at = pin.claims.is_some().then_some(commit.index);

@@ -120,9 +120,8 @@ impl CommandContext<'_> {
 
     /// Returns the oldest version that the count does not keep, and the end of its time.
     fn next_to_expire(&self, folder: &Site) -> Result<Option<(Version, Timestamp)>, StoreError> {
-        let (history, Retention { count, seconds }) = (&folder.history, folder.history.retention);
-        if count.or(seconds).is_none()
-            || history.count <= count.map_or(1, u64::from)
+        let (history, seconds) = (&folder.history, folder.history.retention.seconds);
+        if !history.retention.is_exceeded_by(history.count)
             || query::version(self.tx, &folder.host, history.live)?
                 .is_none_or(|live| live.is_incomplete)
         {

@@ -239,7 +239,10 @@ impl Cluster {
             let commit = None;
             return Ok((BulkOutcome { results, commit }, BulkDetails::default()));
         }
-        self.wait_for_current_pins(options).await?;
+        match options.dry_run {
+            true => self.wait_briefly_for_writes().await,
+            false => self.wait_for_current_pins().await?,
+        }
         let mut groups = group_by_cid(changes).into_iter();
         let batches = std::iter::from_fn(|| {
             let batch: Vec<CidChanges> = groups.by_ref().take(CIDS_PER_READ).collect();
@@ -293,12 +296,8 @@ impl Cluster {
     }
 
     /// Waits until this peer has applied all writes that any peer confirmed before the request.
-    async fn wait_for_current_pins(&self, options: BulkOptions) -> Result<(), ClusterError> {
+    pub(super) async fn wait_for_current_pins(&self) -> Result<(), ClusterError> {
         let latest = ReadConsistency::Linearizable;
-        if options.dry_run {
-            self.wait_briefly_for_writes().await;
-            return Ok(());
-        }
         self.check_writes_enabled()?;
         self.check_not_fenced()?;
         let timeout = self.0.settings.write_timeout;
