@@ -77,17 +77,22 @@ fn name_returns_only_to_the_claim_that_had_it() {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
         run(peer, 0, "tenant create acme");
-        let (cid, other) = (add(peer, "name=own", b"same").await, random_cid());
+        let cid = add(peer, "name=own", b"same").await;
         let list = peer.dir.join("list.txt");
         fs::write(&list, format!("{cid} listed\n")).unwrap();
-        for names in ["listed", &format!("listed {other}")] {
-            run(peer, 0, &format!("pin sync --yes {}", list.display()));
-            let printed = run(peer, 0, &format!("pin rm {names}"));
-            assert!(
-                printed.contains("undo within") && !printed.contains("undo for"),
-                "{printed}"
-            );
-        }
+        let sync = format!("pin sync --yes {}", list.display());
+        run(peer, 0, &sync);
+        let printed = run(peer, 0, &format!("pin rm --from {}", list.display()));
+        assert!(
+            printed.contains("undo within") && !printed.contains("undo for"),
+            "{printed}"
+        );
+        run(peer, 0, &sync);
+        let path = format!("/pins/{cid}?only-name=true&name=listed");
+        let response = peer.request("DELETE", &path).await.unwrap();
+        assert_eq!(response.status, 200);
+        let pin: serde_json::Value = response.json().unwrap();
+        assert!(pin.get("removed_names").is_none(), "{pin}");
         add(peer, "name=second", b"same").await;
         let undo = undo_of_names(peer, "pin rm second");
         assert_prints(peer, 2, &format!("--tenant acme {undo}"), &["1 failed"]);
