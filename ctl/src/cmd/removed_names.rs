@@ -4,25 +4,30 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fs::{self, File},
     hash::{BuildHasher, RandomState},
     io::{self, Write},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures::{StreamExt, stream};
-use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_ctl::client::{BulkMode, Client, Error};
 use ipfs_cluster_protocol::{
-    api::{edit::PinChanges, input::decode_file},
+    api::{edit::PinChanges, input::decode_file, pin::PinOptions},
     id::Cid,
     other_names::RemovedName,
     units::format_count,
 };
 use serde::Serialize;
 
-use super::{CommandContext, cache_directory, item_counter, pin_set::CONCURRENT_EDITS, read_input};
+use super::{
+    CommandContext, cache_directory, item_counter, pin_set::CONCURRENT_EDITS, read_input,
+    trash::quoted,
+};
 use crate::{
     exit::{CommandError, ExitReason},
     output::{Text, table::printable, units::counted},
@@ -109,46 +114,109 @@ impl CommandContext {
         })
     }
 
-    /// Writes a list, and prints the command that restores it.
-    pub(super) fn print_undo_of_names(&self, names: &[RemovedName]) {
-        if names.is_empty() {
-            return;
+    /// Returns an empty list for the unpins of this command.
+    pub(super) fn name_undo(&self) -> NameUndo {
+        NameUndo {
+            client: self.client.clone(),
+            program: self.program(),
+            list: Mutex::default(),
         }
-        let mut program = self.program();
-        // Another cluster would accept the list, too.
-        program.extend(
-            self.host
-                .as_deref()
-                .map(|host| format!(" --host {}", quoted(host))),
+    }
+}
+
+/// Names that a command removes. Prints their undo when it is dropped, so also after an error or an interruption.
+pub(super) struct NameUndo {
+    client: Client,
+    program: String,
+    list: Mutex<List>,
+}
+
+#[derive(Default)]
+struct List {
+    names: BTreeSet<RemovedName>,
+    /// Exists from the first name on.
+    file: Option<io::Result<(PathBuf, File)>>,
+}
+
+impl NameUndo {
+    /// Awaits an unpin, after saving the names that a dry run of the same `lines` reports: its response may get lost.
+    /// The restore of a name that has stayed changes nothing.
+    pub(super) async fn around<T>(
+        &self,
+        lines: Bytes,
+        unpin: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let mode = BulkMode {
+            dry_run: true,
+            ..BulkMode::default()
+        };
+        let plan = self
+            .client
+            .change_pins(lines, &PinOptions::default(), mode)
+            .await?;
+        let planned = self.add(plan.kept.iter().flat_map(|line| &line.removed_names));
+        let result = unpin.await;
+        if matches!(result, Err(Error::Api { code: ..500, .. })) {
+            let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
+            list.names.retain(|name| !planned.contains(name));
+        }
+        result
+    }
+
+    /// Saves names, and returns the new ones.
+    pub(super) fn add<'a>(
+        &self,
+        names: impl IntoIterator<Item = &'a RemovedName>,
+    ) -> BTreeSet<RemovedName> {
+        let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = BTreeSet::from_iter(
+            names
+                .into_iter()
+                .filter(|name| list.names.insert((*name).clone()))
+                .cloned(),
         );
-        let lines = names.iter().flat_map(serde_json::to_string);
-        let lines = String::from_iter(lines.map(|line| line + "\n"));
-        let names = counted(count_names(names), "name");
-        match write_list(&lines) {
-            Ok(path) => {
+        if !new.is_empty()
+            && let Ok((_, file)) = list.file.get_or_insert_with(create_list)
+        {
+            let lines = String::from_iter(to_lines(&new).map(|line| line + "\n"));
+            if let Err(error) = file
+                .write_all(lines.as_bytes())
+                .and_then(|()| file.sync_data())
+            {
+                list.file = Some(Err(error));
+            }
+        }
+        new
+    }
+}
+
+impl Drop for NameUndo {
+    fn drop(&mut self) {
+        let list = self.list.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let (program, names) = (&self.program, counted(count_names(&list.names), "name"));
+        match list.file.as_ref().filter(|_| !list.names.is_empty()) {
+            None => {}
+            Some(Ok((path, _))) => {
                 let path = quoted(&path.to_string_lossy());
                 eprintln!(
                     "undo for {names} of pins that stay: {program} trash restore --names {path}"
                 );
             }
-            Err(error) => {
+            Some(Err(error)) => {
                 eprintln!(
                     "warning: the list for the undo was not written: {error}; set XDG_CACHE_HOME"
                 );
                 eprintln!(
                     "undo for {names} of pins that stay: save these lines, and run `{program} trash restore --names FILE`"
                 );
-                lines
-                    .lines()
-                    .for_each(|line| eprintln!("{}", printable(line)));
+                to_lines(&list.names).for_each(|line| eprintln!("{}", printable(&line)));
             }
         }
     }
 }
 
-/// Returns a text as one word for a shell.
-fn quoted(text: &str) -> String {
-    format!("'{}'", printable(text).replace('\'', r"'\''"))
+fn to_lines(names: &BTreeSet<RemovedName>) -> impl Iterator<Item = String> {
+    names.iter().flat_map(serde_json::to_string)
 }
 
 fn read_list(path: &Path) -> Result<Vec<RemovedName>, CommandError> {
@@ -167,7 +235,7 @@ fn read_list(path: &Path) -> Result<Vec<RemovedName>, CommandError> {
         .with_hint("use the file that `pin rm` has printed"))
 }
 
-fn write_list(lines: &str) -> io::Result<PathBuf> {
+fn create_list() -> io::Result<(PathBuf, File)> {
     let directory = cache_directory()?.join("removed-names");
     fs::create_dir_all(&directory)?;
     for old in fs::read_dir(&directory)?.flatten() {
@@ -179,11 +247,10 @@ fn write_list(lines: &str) -> io::Result<PathBuf> {
     }
     let path = directory.join(format!("{:016x}.json", RandomState::new().hash_one(0)));
     let mut options = fs::OpenOptions::new();
-    let mut file = options
+    let file = options
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(&path)?;
-    file.write_all(lines.as_bytes())?;
-    Ok(path)
+    Ok((path, file))
 }

@@ -179,6 +179,11 @@ impl Text for TrashReport {
     }
 }
 
+/// Returns a text as one word for a shell.
+pub(super) fn quoted(text: &str) -> String {
+    format!("'{}'", printable(text).replace('\'', r"'\''"))
+}
+
 const QUOTA_NOTE: &str = "note: the trash keeps only the newest pins that fit the quota, so removals can push out earlier ones";
 
 /// Names the selected CIDs that a change has not found.
@@ -411,12 +416,16 @@ impl CommandContext {
         rows > 0
     }
 
-    /// Returns the start of a command for the same owner.
+    /// Returns the start of a command for the same peer and owner.
     pub(super) fn program(&self) -> String {
-        match &self.tenant {
-            Some(name) => format!("ipfs-cluster-ctl --tenant {name}"),
-            None => "ipfs-cluster-ctl".to_owned(),
-        }
+        let mut program = "ipfs-cluster-ctl".to_owned();
+        program.extend(
+            self.host
+                .as_deref()
+                .map(|host| format!(" --host {}", quoted(host))),
+        );
+        program.extend(self.tenant.as_ref().map(|name| format!(" --tenant {name}")));
+        program
     }
 
     /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.

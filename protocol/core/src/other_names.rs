@@ -48,7 +48,7 @@ pub fn without_names(metadata: &BTreeMap<String, String>) -> BTreeMap<String, St
 }
 
 /// Name that an unpin has taken from a claim that stays. The trash has no row for it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct RemovedName {

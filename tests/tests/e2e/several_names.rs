@@ -1,8 +1,18 @@
 //! Content with several names: a command with one name spares the others.
 
-use std::fs;
+use std::{
+    fs,
+    io::{self, Read, Write},
+    net::{Shutdown, TcpListener, TcpStream},
+    process::Command,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+};
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, random_cid};
+use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, random_cid};
 
 use crate::{
     add,
@@ -71,6 +81,80 @@ fn undo_of_names(peer: &Peer, unpin: &str) -> String {
     undo.replace(&host, "")
 }
 
+/// Returns the port of a relay to a peer that loses the responses to the unpins of names.
+fn losing_relay(peer: &Peer) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let target = peer.addresses().rest[0]
+        .rsplit(['/', ':'])
+        .next()
+        .unwrap()
+        .parse()
+        .unwrap();
+    let copy = |mut from: TcpStream, mut to: TcpStream, passes: &dyn Fn(&str) -> bool| {
+        let mut buffer = [0; 4096];
+        while let Ok(len @ 1..) = from.read(&mut buffer)
+            && passes(&String::from_utf8_lossy(&buffer[..len]))
+            && to.write_all(&buffer[..len]).is_ok()
+        {}
+        let _ = to.shutdown(Shutdown::Both);
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = TcpStream::connect(("127.0.0.1", target)).unwrap();
+            let (from, to) = (client.try_clone().unwrap(), server.try_clone().unwrap());
+            let is_lost = Arc::new(AtomicBool::new(false));
+            let loses = is_lost.clone();
+            thread::spawn(move || {
+                copy(from, to, &|text| {
+                    let is_unpin = text.starts_with("POST /pins") || text.starts_with("DELETE ");
+                    loses.fetch_or(is_unpin && !text.contains("dry-run=true"), Ordering::SeqCst);
+                    true
+                });
+            });
+            thread::spawn(move || copy(server, client, &|_| !is_lost.load(Ordering::SeqCst)));
+        }
+    });
+    port
+}
+
+#[test]
+fn names_have_an_undo_after_a_lost_response_and_with_a_closed_stderr() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        for name in ["a", "b", "c"] {
+            add(peer, &format!("name={name}"), b"same").await;
+        }
+        let unpin = |host: &str, names: &str| {
+            let mut ctl = Command::new(binary::ctl());
+            ctl.env_clear().env("XDG_CACHE_HOME", &peer.dir);
+            ctl.args(["--host", host, "pin", "rm"])
+                .args(names.split(' '));
+            ctl
+        };
+        let relay = format!("127.0.0.1:{}", losing_relay(peer));
+        for names in ["c", "b c"] {
+            let output = unpin(&relay, names).output().unwrap();
+            let printed = String::from_utf8(output.stderr).unwrap();
+            assert!(!output.status.success(), "{printed}");
+            run(peer, 1, "cat c");
+            let path = printed
+                .split("--names '")
+                .nth(1)
+                .expect(&printed)
+                .split('\'')
+                .next()
+                .unwrap();
+            run(peer, 0, &format!("trash restore --names {path}"));
+            assert_prints(peer, 0, "--json pin ls b", &[r#""name":"c""#]);
+        }
+        let mut unpin = unpin(&peer.addresses().rest[0], "b c");
+        let closed = io::pipe().unwrap().1;
+        assert!(unpin.stderr(closed).output().unwrap().status.success());
+    });
+}
+
 #[test]
 fn name_returns_only_to_the_claim_that_had_it() {
     run_test(async {
@@ -95,7 +179,27 @@ fn name_returns_only_to_the_claim_that_had_it() {
         assert!(pin.get("removed_names").is_none(), "{pin}");
         add(peer, "name=second", b"same").await;
         let undo = undo_of_names(peer, "pin rm second");
-        assert_prints(peer, 2, &format!("--tenant acme {undo}"), &["1 failed"]);
+        assert_prints(
+            peer,
+            2,
+            &format!("--tenant acme {undo}"),
+            &["another owner", "1 failed"],
+        );
+        for name in ["x", "y"] {
+            run(
+                peer,
+                0,
+                &format!("--tenant acme pin add --no-status --name {name} {cid}"),
+            );
+        }
+        let of_tenant = undo_of_names(peer, "--tenant acme pin rm x");
+        assert_prints(
+            peer,
+            2,
+            &of_tenant.replace("--tenant acme ", ""),
+            &["another owner"],
+        );
+        run(peer, 0, &format!("--tenant acme pin rm {cid}"));
         run(peer, 0, "pin rm own");
         assert_prints(
             peer,

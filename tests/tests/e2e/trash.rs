@@ -51,6 +51,8 @@ fn printed_command_restores_pins_with_all_options() {
             .lines()
             .next()
             .unwrap();
+        let host = format!("--host '{}' ", peer.addresses().rest[0]);
+        let undo = undo.strip_prefix(&host).expect(undo);
         assert_eq!(run(peer, 0, "trash ls").lines().count(), 3);
         let holder = before["allocations"][0].as_str().unwrap();
         assert_prints(

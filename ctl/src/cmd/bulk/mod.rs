@@ -12,6 +12,7 @@ mod report;
 
 use std::{path::PathBuf, time::Instant};
 
+use bytes::Bytes;
 use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt, stream, stream::FuturesOrdered};
 use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_protocol::{
@@ -37,6 +38,7 @@ pub(super) use self::{
 use super::{
     CommandContext,
     list::{Columns, Unread},
+    removed_names::NameUndo,
     tenant::{remove_factors, select_line},
 };
 use crate::{
@@ -86,6 +88,12 @@ pub(super) struct BulkJob {
     pub(super) mode: BulkMode,
 }
 
+/// Returns whether one of the encoded lines may have a name.
+fn has_names(lines: &[u8]) -> bool {
+    const KEY: &[u8] = b"\"name\"";
+    lines.windows(KEY.len()).any(|bytes| bytes == KEY)
+}
+
 impl CommandContext {
     /// Changes all pins of the input. The exit reason tells whether a line failed.
     pub(super) async fn change_pins(
@@ -94,15 +102,16 @@ impl CommandContext {
         input: BulkInput,
     ) -> Result<ExitReason, CommandError> {
         let mut progress = Progress::new(&job);
-        let is_sent = self.send_batches(&job, input, &mut progress).await;
+        let undo = self.name_undo();
+        let is_sent = self.send_batches(&job, input, &mut progress, &undo).await;
         let report = progress.report;
         if job.action == BulkAction::Unpin
             && !job.mode.dry_run
             && !(matches!(is_sent, Ok(true)) && report.sum.applied == 0)
         {
             self.print_undo(Removal::Unpin, None).await;
-            self.print_undo_of_names(&progress.removed_names);
         }
+        drop(undo);
         if !is_sent? {
             return Ok(ExitReason::Cancelled);
         }
@@ -145,7 +154,9 @@ impl CommandContext {
         input: BulkInput,
     ) -> Result<Option<BulkReport>, CommandError> {
         let mut progress = Progress::new(job);
-        let is_sent = self.send_batches(job, input, &mut progress).await?;
+        let is_sent = self
+            .send_batches(job, input, &mut progress, &self.name_undo())
+            .await?;
         Ok(is_sent.then_some(progress.report))
     }
 
@@ -155,6 +166,7 @@ impl CommandContext {
         job: &BulkJob,
         input: BulkInput,
         progress: &mut Progress,
+        undo: &NameUndo,
     ) -> Result<bool, CommandError> {
         if job.action == BulkAction::Pin && input.source.is_some() {
             self.read_clock().await;
@@ -169,7 +181,7 @@ impl CommandContext {
         while !is_complete || waiting.is_some() || !in_flight.is_empty() {
             let is_free = in_flight.len() < CONCURRENT_REQUESTS;
             if let Some(batch) = waiting.take_if(|b| in_flight.is_empty() || !b.has_earlier_cid) {
-                in_flight.push_back(self.send_batch(batch, job));
+                in_flight.push_back(self.send_batch(batch, job, undo));
                 continue;
             }
             tokio::select! {
@@ -274,7 +286,12 @@ impl CommandContext {
         }
     }
 
-    async fn send_batch(&self, mut batch: Batch, job: &BulkJob) -> Result<SentBatch, Error> {
+    async fn send_batch(
+        &self,
+        mut batch: Batch,
+        job: &BulkJob,
+        undo: &NameUndo,
+    ) -> Result<SentBatch, Error> {
         if let Some(tenant) = self
             .tenant
             .as_ref()
@@ -302,7 +319,14 @@ impl CommandContext {
         if body.is_empty() {
             return Ok(sent);
         }
-        match self.send_lines(body.into(), job, mode).await {
+        let body = Bytes::from(body);
+        let request = self.send_lines(body.clone(), job, mode);
+        if job.action == BulkAction::Unpin && !mode.dry_run && has_names(&body) {
+            sent.result = undo.around(body, request).await?;
+            undo.add(sent.result.kept.iter().flat_map(|line| &line.removed_names));
+            return Ok(sent);
+        }
+        match request.await {
             Ok(result) => sent.result = result,
             // A restore requires more rights than the other pins.
             Err(e @ Error::Api { .. }) if has_long_names => {

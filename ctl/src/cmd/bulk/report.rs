@@ -7,7 +7,6 @@ use ipfs_cluster_ctl::client::BulkMode;
 use ipfs_cluster_protocol::{
     api::bulk::{BulkResult, FailedLine},
     id::Cid,
-    other_names::RemovedName,
     units::{format_count, format_span},
 };
 use serde::Serialize;
@@ -124,7 +123,6 @@ pub(super) struct SentBatch {
 /// Progress of a command.
 pub(super) struct Progress {
     pub(super) report: BulkReport,
-    pub(super) removed_names: Vec<RemovedName>,
     /// Line of the file up to which all lines have a result.
     last_line: u64,
     pub(super) bar: ProgressBar,
@@ -144,7 +142,6 @@ impl Progress {
                 elapsed: Duration::ZERO,
                 imported: Vec::new(),
             },
-            removed_names: Vec::new(),
             last_line: 0,
             bar: progress_bar(match job.action {
                 BulkAction::Import => {
@@ -170,9 +167,6 @@ impl Progress {
         sum.applied += result.applied;
         sum.unchanged += result.unchanged;
         sum.raised += result.raised;
-        for line in &result.kept {
-            self.removed_names.extend_from_slice(&line.removed_names);
-        }
         let kept = result
             .kept
             .iter()

@@ -10,6 +10,7 @@ use crate::{
     limits::NAME_CHARS_MAX,
     list::ListId,
     other_names::{RemovedName, UnpinScope},
+    request::PinRequestId,
     state::{
         apply::CommandError,
         claims::store,
@@ -85,6 +86,17 @@ fn opaque_key(claim: &Claim) -> String {
     hex::encode(store::owner_key(&claim.owner))
 }
 
+/// Returns whether an [`opaque_key`] is one of the operator or of this tenant.
+fn is_of_sender(key: &str, tenant: Option<&str>) -> bool {
+    hex::decode(key).is_ok_and(|key| match tenant {
+        Some(name) => key.starts_with(&store::owner_prefix(&Owner::Tenant(
+            name.to_owned(),
+            PinRequestId(0),
+        ))),
+        None => key.first() != Some(&store::kind::TENANT),
+    })
+}
+
 /// Returns the claim that gets a removed name back, with this name. Returns none if nothing changes.
 pub(super) fn claims_with_name(
     read: &dyn StateRead,
@@ -99,6 +111,11 @@ pub(super) fn claims_with_name(
             Rejection::LimitExceeded(format!("the name is not a removed one of {cid}")).into(),
         );
     }
+    if !is_of_sender(&removed.owner, tenant) {
+        let text =
+            "the name belongs to another owner; use the same token and --tenant as for the unpin";
+        return Err(Rejection::UnknownRecord(text.to_owned()).into());
+    }
     let claims = named_claims(read, tenant, cid)?;
     let former = claims
         .iter()
@@ -109,7 +126,7 @@ pub(super) fn claims_with_name(
             && ListId::of(&claim.spec.metadata).is_none()
     };
     let Some(before) = former.or_else(|| claims.iter().rfind(is_own)) else {
-        let text = format!("you no longer pin {cid}; run \"trash restore {cid}\" first");
+        let text = format!("you no longer pin {cid}; restore it from the trash first");
         return Err(Rejection::UnknownRecord(text).into());
     };
     let mut claim = before.clone();
