@@ -118,7 +118,7 @@ impl CommandContext {
     pub(super) fn name_undo(&self) -> NameUndo {
         NameUndo {
             client: self.client.clone(),
-            program: self.program(),
+            program: self.program.clone(),
             list: Mutex::default(),
         }
     }

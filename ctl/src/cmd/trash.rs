@@ -25,7 +25,7 @@ use super::{
     status::progress_bar,
 };
 use crate::{
-    args::help,
+    args::{Global, help},
     exit::{CommandError, ExitReason},
     output::{
         self, Encoding, Text, format_time,
@@ -177,6 +177,30 @@ impl Text for TrashReport {
             "{lines}{rows} restored, {failed} failed; content: {stored} stored, {missing} not found yet\n"
         )
     }
+}
+
+/// Returns the start of a command for the same peer and owner, without secrets.
+pub(super) fn program(global: &Global) -> String {
+    let mut program = "ipfs-cluster-ctl".to_owned();
+    program.extend(
+        global
+            .has_host
+            .then(|| format!(" --host {}", quoted(&global.host))),
+    );
+    for (flag, is_set) in [
+        (" --https", global.https),
+        (" --no-check-certificate", global.no_check_certificate),
+        (" --force-http", global.force_http),
+    ] {
+        program.extend(is_set.then_some(flag));
+    }
+    program.extend(
+        global
+            .tenant
+            .as_ref()
+            .map(|name| format!(" --tenant {name}")),
+    );
+    program
 }
 
 /// Returns a text as one word for a shell.
@@ -416,18 +440,6 @@ impl CommandContext {
         rows > 0
     }
 
-    /// Returns the start of a command for the same peer and owner.
-    pub(super) fn program(&self) -> String {
-        let mut program = "ipfs-cluster-ctl".to_owned();
-        program.extend(
-            self.host
-                .as_deref()
-                .map(|host| format!(" --host {}", quoted(host))),
-        );
-        program.extend(self.tenant.as_ref().map(|name| format!(" --tenant {name}")));
-        program
-    }
-
     /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.
     pub(super) async fn print_undo(&self, reason: Removal, cid: Option<Cid>) {
         let (now, has_quota) = match self.client.trash_info().await {
@@ -439,7 +451,7 @@ impl CommandContext {
             }
             // The removal itself has succeeded.
             Err(_) if self.client.last_index() > 0 => {
-                return eprintln!("undo: see `ipfs-cluster-ctl trash ls`");
+                return eprintln!("undo: see `{} trash ls`", self.program);
             }
             Err(_) => return,
         };
@@ -490,7 +502,7 @@ impl CommandContext {
         };
         eprintln!(
             "{undo} within 7 days: {} trash restore {rows}",
-            self.program()
+            self.program
         );
     }
 }

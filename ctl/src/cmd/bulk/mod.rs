@@ -104,14 +104,18 @@ impl CommandContext {
         let mut progress = Progress::new(&job);
         let undo = self.name_undo();
         let is_sent = self.send_batches(&job, input, &mut progress, &undo).await;
+        drop(undo);
         let report = progress.report;
         if job.action == BulkAction::Unpin
             && !job.mode.dry_run
             && !(matches!(is_sent, Ok(true)) && report.sum.applied == 0)
         {
-            self.print_undo(Removal::Unpin, None).await;
+            // The user may have interrupted the command because the peer hangs.
+            tokio::select! {
+                () = self.print_undo(Removal::Unpin, None) => {}
+                Ok(()) = tokio::signal::ctrl_c() => return Ok(ExitReason::Cancelled),
+            }
         }
-        drop(undo);
         if !is_sent? {
             return Ok(ExitReason::Cancelled);
         }

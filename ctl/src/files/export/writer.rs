@@ -7,7 +7,7 @@ use std::{
     collections::BTreeSet,
     fmt::Display,
     fs::{self, File},
-    io,
+    io::{self, Write},
     path::{Path, PathBuf},
 };
 
@@ -83,10 +83,9 @@ impl IncompletePins {
     /// Prints and records a pin.
     pub fn add(&mut self, pin: &Pin, lack: &dyn Display) {
         let (cid, name, error) = (pin.cid, pin.name.clone(), lack.to_string());
-        eprintln!(
-            "{}",
-            printable(&format!("incomplete: {cid} {name}: {error}"))
-        );
+        let line = printable(&format!("incomplete: {cid} {name}: {error}"));
+        // The export continues if nothing reads standard error.
+        let _ = writeln!(io::stderr(), "{line}");
         self.count += 1;
         self.cids.insert(cid.to_bytes().into());
         if self.listed.len() < LISTED_PINS_MAX {
