@@ -30,6 +30,7 @@ pub use claims::{
     pending_updates, planned_spec, replaced_by, site_claim, successor, unclaimed_requests, version,
     version_claim,
 };
+#[doc(hidden)]
 pub use edits::{edited_claims, keeper_after_prune, list_claims, list_page};
 pub use holders::{Replicas, holders, holders_page, replicas, replicas_page};
 pub(crate) use members::each_member_row;
