@@ -316,7 +316,7 @@ impl CommandContext {
         }
         of_list.started_at = std::time::Instant::now();
         let is_complete = of_list.apply(&mut report).await?;
-        if report.applied && report.prune && !report.plan.remove.is_empty() {
+        if is_complete && report.prune && !report.plan.remove.is_empty() {
             of_list.print_undo(Removal::Prune, None).await;
         }
         if !is_complete {
@@ -404,8 +404,12 @@ impl CommandContext {
             targets: Vec::from_iter(report.plan.remove.iter().map(|pin| pin.cid.to_string())),
             source: None,
         };
-        let removed = self.send_changes(&job(BulkAction::Unpin), removed).await?;
-        Ok(removed.map(|sent| report.set_result(sent)).is_some())
+        let start = self.start_of_removals().await;
+        let removed = self.send_changes(&job(BulkAction::Unpin), removed).await;
+        if !matches!(removed, Ok(Some(_))) {
+            self.print_undo_after_stop(Removal::Prune, start);
+        }
+        Ok(removed?.map(|sent| report.set_result(sent)).is_some())
     }
 
     /// Returns the pins that other owners would keep after an unpin.

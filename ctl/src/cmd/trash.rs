@@ -38,6 +38,8 @@ use crate::{
 
 /// Tolerated difference between the clocks of the peers, in milliseconds.
 const CLOCK_OFFSET_MS: u64 = 10_000;
+/// Time for which a peer may continue the removals of a command that has ended, in milliseconds.
+const LATE_REMOVAL_MS: u64 = 60_000;
 const NOTES: &str = "\
 Exits with 4 if one of several CIDs is not in the trash, or if no peer confirms the content of a restored pin.";
 
@@ -179,7 +181,7 @@ impl Text for TrashReport {
     }
 }
 
-/// Returns the start of a command for the same peer and owner, without secrets.
+/// Returns the start of a command for the same peer and owner, with placeholders for secrets.
 pub(super) fn program(global: &Global) -> String {
     let mut program = "ipfs-cluster-ctl".to_owned();
     program.extend(
@@ -193,6 +195,22 @@ pub(super) fn program(global: &Global) -> String {
         (" --force-http", global.force_http),
     ] {
         program.extend(is_set.then_some(flag));
+    }
+    for (flag, value, variable) in [
+        (" --token TOKEN", &global.token, "IPFS_CLUSTER_TOKEN"),
+        (
+            " --basic-auth USER:PASSWORD",
+            &global.basic_auth,
+            "CLUSTER_CREDENTIALS",
+        ),
+        (
+            " --secret SECRET",
+            &global.secret,
+            super::connect::SECRET_VARIABLE,
+        ),
+    ] {
+        let is_flag = !value.is_empty() && std::env::var(variable).ok().as_ref() != Some(value);
+        program.extend(is_flag.then_some(flag));
     }
     program.extend(
         global
@@ -438,6 +456,23 @@ impl CommandContext {
             )
         );
         rows > 0
+    }
+
+    /// Returns the time of the cluster before many removals, if they go to the trash.
+    pub(super) async fn start_of_removals(&self) -> Option<Timestamp> {
+        let info = self.client.trash_info().await.ok()??;
+        info.now.timestamp().filter(|_| info.enabled)
+    }
+
+    /// Like [`Self::print_undo`], after an error or an interruption. The peer may not respond, and may still be at work.
+    pub(super) fn print_undo_after_stop(&self, reason: Removal, start: Option<Timestamp>) {
+        let Some(start) = start else { return };
+        let end = start.plus_ms(millis(self.started_at.elapsed()) + LATE_REMOVAL_MS);
+        let ([since, until], cause) = ([start, end].map(Time::from), name_of(reason));
+        eprintln!(
+            "pins may have gone to the trash; undo within 7 days: {} trash restore --reason {cause} --since {since} --until {until}",
+            self.program
+        );
     }
 
     /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.

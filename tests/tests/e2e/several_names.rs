@@ -149,6 +149,16 @@ fn names_have_an_undo_after_a_lost_response_and_with_a_closed_stderr() {
             run(peer, 0, &format!("trash restore --names {path}"));
             assert_prints(peer, 0, "--json pin ls b", &[r#""name":"c""#]);
         }
+        let output = unpin(&relay, "a b c").output().unwrap();
+        let printed = String::from_utf8(output.stderr).unwrap();
+        let undo = printed
+            .split("' trash restore ")
+            .nth(1)
+            .expect(&printed)
+            .lines()
+            .next()
+            .unwrap();
+        assert_prints(peer, 0, &format!("trash restore {undo}"), &["1 restored"]);
         let mut unpin = unpin(&peer.addresses().rest[0], "b c");
         let closed = io::pipe().unwrap().1;
         assert!(unpin.stderr(closed).output().unwrap().status.success());

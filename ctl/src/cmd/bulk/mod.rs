@@ -102,15 +102,19 @@ impl CommandContext {
         input: BulkInput,
     ) -> Result<ExitReason, CommandError> {
         let mut progress = Progress::new(&job);
+        let removes = job.action == BulkAction::Unpin && !job.mode.dry_run;
+        let start = match removes {
+            true => self.start_of_removals().await,
+            false => None,
+        };
         let undo = self.name_undo();
         let is_sent = self.send_batches(&job, input, &mut progress, &undo).await;
         drop(undo);
         let report = progress.report;
-        if job.action == BulkAction::Unpin
-            && !job.mode.dry_run
-            && !(matches!(is_sent, Ok(true)) && report.sum.applied == 0)
-        {
-            // The user may have interrupted the command because the peer hangs.
+        if !matches!(is_sent, Ok(true)) {
+            self.print_undo_after_stop(Removal::Unpin, start.filter(|_| progress.has_sent));
+        } else if removes && report.sum.applied > 0 {
+            // An interruption ends the wait for a peer that hangs.
             tokio::select! {
                 () = self.print_undo(Removal::Unpin, None) => {}
                 Ok(()) = tokio::signal::ctrl_c() => return Ok(ExitReason::Cancelled),
@@ -185,6 +189,7 @@ impl CommandContext {
         while !is_complete || waiting.is_some() || !in_flight.is_empty() {
             let is_free = in_flight.len() < CONCURRENT_REQUESTS;
             if let Some(batch) = waiting.take_if(|b| in_flight.is_empty() || !b.has_earlier_cid) {
+                progress.has_sent = true;
                 in_flight.push_back(self.send_batch(batch, job, undo));
                 continue;
             }

@@ -123,6 +123,8 @@ pub(super) struct SentBatch {
 /// Progress of a command.
 pub(super) struct Progress {
     pub(super) report: BulkReport,
+    /// Whether a request has started.
+    pub(super) has_sent: bool,
     /// Line of the file up to which all lines have a result.
     last_line: u64,
     pub(super) bar: ProgressBar,
@@ -142,6 +144,7 @@ impl Progress {
                 elapsed: Duration::ZERO,
                 imported: Vec::new(),
             },
+            has_sent: false,
             last_line: 0,
             bar: progress_bar(match job.action {
                 BulkAction::Import => {
