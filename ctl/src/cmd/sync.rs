@@ -404,7 +404,11 @@ impl CommandContext {
             targets: Vec::from_iter(report.plan.remove.iter().map(|pin| pin.cid.to_string())),
             source: None,
         };
-        let start = self.start_of_removals().await;
+        let start = tokio::select! {
+            biased;
+            Ok(()) = tokio::signal::ctrl_c() => return Ok(false),
+            start = self.start_of_removals() => start,
+        };
         let removed = self.send_changes(&job(BulkAction::Unpin), removed).await;
         if !matches!(removed, Ok(Some(_))) {
             self.print_undo_after_stop(Removal::Prune, start);

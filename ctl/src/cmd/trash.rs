@@ -1,6 +1,6 @@
 //! `trash`: lists, restores and gives up removed pins.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Instant};
 
 use clap::Subcommand;
 use futures::{Stream, TryStreamExt};
@@ -459,20 +459,31 @@ impl CommandContext {
     }
 
     /// Returns the time of the cluster before many removals, if they go to the trash.
-    pub(super) async fn start_of_removals(&self) -> Option<Timestamp> {
+    pub(super) async fn start_of_removals(&self) -> Option<(Timestamp, Instant)> {
         let info = self.client.trash_info().await.ok()??;
-        info.now.timestamp().filter(|_| info.enabled)
+        let now = info.now.timestamp().filter(|_| info.enabled)?;
+        Some((now, Instant::now()))
     }
 
     /// Like [`Self::print_undo`], after an error or an interruption. The peer may not respond, and may still be at work.
-    pub(super) fn print_undo_after_stop(&self, reason: Removal, start: Option<Timestamp>) {
-        let Some(start) = start else { return };
-        let end = start.plus_ms(millis(self.started_at.elapsed()) + LATE_REMOVAL_MS);
+    pub(super) fn print_undo_after_stop(
+        &self,
+        reason: Removal,
+        start: Option<(Timestamp, Instant)>,
+    ) {
+        let Some((start, read_at)) = start else {
+            return self.print_trash_hint();
+        };
+        let end = start.plus_ms(millis(read_at.elapsed()) + LATE_REMOVAL_MS);
         let ([since, until], cause) = ([start, end].map(Time::from), name_of(reason));
         eprintln!(
-            "pins may have gone to the trash; undo within 7 days: {} trash restore --reason {cause} --since {since} --until {until}",
+            "pins may have gone to the trash; to bring them back within 7 days, versions as ordinary pins: {} trash restore --reason {cause} --since {since} --until {until}",
             self.program
         );
+    }
+
+    fn print_trash_hint(&self) {
+        eprintln!("undo: see `{} trash ls`", self.program);
     }
 
     /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.
@@ -485,9 +496,7 @@ impl CommandContext {
                 );
             }
             // The removal itself has succeeded.
-            Err(_) if self.client.last_index() > 0 => {
-                return eprintln!("undo: see `{} trash ls`", self.program);
-            }
+            Err(_) if self.client.last_index() > 0 => return self.print_trash_hint(),
             Err(_) => return,
         };
         // The leader continues the removal of a tenant, with its own clock.

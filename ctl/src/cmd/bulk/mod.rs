@@ -111,8 +111,8 @@ impl CommandContext {
         let is_sent = self.send_batches(&job, input, &mut progress, &undo).await;
         drop(undo);
         let report = progress.report;
-        if !matches!(is_sent, Ok(true)) {
-            self.print_undo_after_stop(Removal::Unpin, start.filter(|_| progress.has_sent));
+        if removes && progress.has_sent && !matches!(is_sent, Ok(true)) {
+            self.print_undo_after_stop(Removal::Unpin, start);
         } else if removes && report.sum.applied > 0 {
             // An interruption ends the wait for a peer that hangs.
             tokio::select! {
