@@ -155,7 +155,11 @@ impl Terminal {
         let mut words = command.split_whitespace().take_while(|word| *word != "#");
         assert!(words.any(|word| word == "dev"), "{command}");
         let cluster = DevCluster::start(&Vec::from_iter(words));
-        self.set("IPFS_CLUSTER_HOST", cluster.peers[0].host());
+        let host = cluster.peers[0].host();
+        self.set("IPFS_CLUSTER_HOST", host);
+        // The pages use the default address, which an undo does not repeat.
+        let undo = format!("days: ipfs-cluster-ctl --host '{host}'");
+        self.values.push(("days: ipfs-cluster-ctl", undo));
         // A person needs longer for the next command than the peers need to become voters.
         let has_voters =
             || std::future::ready(self.enter("ipfs-cluster-ctl overview | grep '3 of 3 voters'"));
