@@ -550,3 +550,18 @@ impl CommandContext {
         );
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn undo_repeats_the_connection_without_its_secrets() {
+        let line = "ctl --host h:1 --https --token t0p --basic-auth me:t0p --secret t0p --tenant acme pin rm a";
+        let args = crate::args::parse(line.split(' ').map(Into::into)).unwrap();
+        assert_eq!(
+            program(&args.global),
+            "ipfs-cluster-ctl --host 'h:1' --https --token TOKEN --basic-auth USER:PASSWORD --secret SECRET --tenant acme"
+        );
+    }
+}

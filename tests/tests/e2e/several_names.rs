@@ -166,6 +166,36 @@ fn names_have_an_undo_after_a_lost_response_and_with_a_closed_stderr() {
 }
 
 #[test]
+fn prune_has_an_undo_after_a_lost_response() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let list = peer.dir.join("list.txt");
+        let sync = format!("pin sync --yes --prune --allow-empty {}", list.display());
+        // This CID contains its content.
+        fs::write(&list, "bafkqabtimvwgy3yk pruned\n").unwrap();
+        run(peer, 0, &sync);
+        fs::write(&list, "").unwrap();
+        let mut ctl = Command::new(binary::ctl());
+        ctl.env_clear()
+            .arg(format!("--host=127.0.0.1:{}", losing_relay(peer)));
+        let output = ctl.args(sync.split(' ')).output().unwrap();
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success(), "{printed}");
+        assert_prints(peer, 0, "trash ls", &["pruned"]);
+        let undo = printed
+            .split("' trash restore ")
+            .nth(1)
+            .expect(&printed)
+            .lines()
+            .next()
+            .unwrap();
+        assert_prints(peer, 0, &format!("trash restore {undo}"), &["1 restored"]);
+        assert_prints(peer, 0, "pin ls", &["pruned"]);
+    });
+}
+
+#[test]
 fn name_returns_only_to_the_claim_that_had_it() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
