@@ -1,5 +1,8 @@
 //! `ipfs-cluster-service`: runs a cluster peer.
 
+#[macro_use]
+extern crate ipfs_cluster_runtime;
+
 mod cli;
 
 use std::process::ExitCode;

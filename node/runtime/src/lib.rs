@@ -20,5 +20,6 @@ pub mod saved_file;
 pub mod scratch;
 pub mod spans;
 pub mod stage;
+mod stderr;
 pub mod turns;
 pub mod worker;

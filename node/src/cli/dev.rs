@@ -7,7 +7,7 @@ mod ports;
 use std::{
     collections::BTreeMap,
     fs::OpenOptions,
-    io::{self, IsTerminal, Write},
+    io::{self, IsTerminal},
     path::{Path, PathBuf},
     process::{Child, Command, ExitCode, Stdio},
     time::Duration,
@@ -123,7 +123,7 @@ impl CommandContext {
             print_json(&addresses, dir);
             return std::future::pending().await;
         }
-        print(&summary(&addresses, dir, args.public));
+        print!("{}", summary(&addresses, dir, args.public));
         let mut line = StatusLine::default();
         loop {
             for peer in &mut *peers {
@@ -358,13 +358,7 @@ fn print_json(peers: &[Addresses], dir: &Path) {
         })
         .collect();
     let all = json!({"processes": true, "folder": dir, "peers": peers});
-    print(&format!("{all}\n"));
-}
-
-/// Writes to standard output. The cluster continues if the reader is gone.
-fn print(text: &str) {
-    let mut out = io::stdout().lock();
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    println!("{all}");
 }
 
 /// Returns the addresses of the console and of all peers, and examples of commands.
@@ -468,9 +462,9 @@ impl StatusLine {
             return;
         }
         if io::stdout().is_terminal() {
-            print(&format!("\r\x1b[K{text}"));
+            print!("\r\x1b[K{text}");
         } else {
-            print(&format!("{text}\n"));
+            println!("{text}");
         }
         text.clone_into(&mut self.shown);
     }
@@ -482,7 +476,7 @@ impl StatusLine {
         } else {
             ""
         };
-        print(&format!("{clear}{text}\n"));
+        println!("{clear}{text}");
         self.shown.clear();
     }
 }

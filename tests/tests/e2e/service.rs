@@ -287,6 +287,43 @@ fn informational_commands_print_and_invalid_ones_fail() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn lost_output_is_an_error_unless_the_reader_has_left() {
+    let run = |program: &std::path::Path, args: &str, stdout: std::process::Stdio| {
+        let mut command = Command::new(program);
+        let output = command
+            .env_clear()
+            .args(args.split(' '))
+            .stdout(stdout)
+            .output()
+            .unwrap();
+        (
+            output.status.code(),
+            String::from_utf8(output.stderr).unwrap(),
+        )
+    };
+    for (program, args, of_closed_pipe) in [
+        (binary::service(), "version", 0),
+        (binary::service(), "--version", 0),
+        (binary::service(), "completion bash", 0),
+        (binary::ctl(), "completion bash", 141),
+    ] {
+        let closed = std::io::pipe().unwrap().1;
+        assert_eq!(
+            run(&program, args, closed.into()),
+            (Some(of_closed_pipe), String::new()),
+            "{args}"
+        );
+        let full = fs::File::create("/dev/full").unwrap();
+        let (code, error) = run(&program, args, full.into());
+        assert!(
+            code == Some(1) && error.contains("No space left"),
+            "{args}: {code:?} {error}"
+        );
+    }
+}
+
+#[test]
 fn mistyped_command_gets_suggestion() {
     let mut command = Command::new(binary::service());
     let output = command.env_clear().arg("deamon").output().unwrap();

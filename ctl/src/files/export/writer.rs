@@ -7,7 +7,7 @@ use std::{
     collections::BTreeSet,
     fmt::Display,
     fs::{self, File},
-    io::{self, Write},
+    io,
     path::{Path, PathBuf},
 };
 
@@ -84,8 +84,7 @@ impl IncompletePins {
     pub fn add(&mut self, pin: &Pin, lack: &dyn Display) {
         let (cid, name, error) = (pin.cid, pin.name.clone(), lack.to_string());
         let line = printable(&format!("incomplete: {cid} {name}: {error}"));
-        // The export continues if nothing reads standard error.
-        let _ = writeln!(io::stderr(), "{line}");
+        ipfs_cluster_runtime::eprintln!("{line}");
         self.count += 1;
         self.cids.insert(cid.to_bytes().into());
         if self.listed.len() < LISTED_PINS_MAX {

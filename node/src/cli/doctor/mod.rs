@@ -11,11 +11,7 @@ mod files;
 mod https;
 mod machine;
 
-use std::{
-    fmt,
-    io::{self, Write},
-    process::ExitCode,
-};
+use std::{fmt, process::ExitCode};
 
 use ipfs_cluster_control::config::Identity;
 use ipfs_cluster_protocol::api::hint::split_hint;
@@ -115,14 +111,12 @@ struct Report {
 
 impl Report {
     fn add(&mut self, findings: impl IntoIterator<Item = Finding>) {
-        let mut out = io::stdout().lock();
         for finding in findings {
             self.failed |= finding.outcome == Outcome::Failure;
-            // The exit code reports the result even if the reader is gone.
-            let _ = match self.is_json {
-                true => writeln!(out, "{}", serde_json::json!(finding)),
-                false => writeln!(out, "{finding}"),
-            };
+            match self.is_json {
+                true => println!("{}", serde_json::json!(finding)),
+                false => println!("{finding}"),
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! Shows what a running follower does: in one changing line on a terminal, and as a log elsewhere.
 
 use std::{
-    io::{self, IsTerminal, Write},
+    io::{self, IsTerminal},
     time::{Duration, Instant},
 };
 
@@ -57,8 +57,7 @@ impl Progress {
     }
 
     fn print(&self, line: &str) {
-        // A follower continues without its log.
-        let _ = self.bar.suspend(|| writeln!(io::stderr(), "{line}"));
+        self.bar.suspend(|| eprintln!("{line}"));
     }
 
     pub(super) fn show(&mut self, status: &FollowStatus) {

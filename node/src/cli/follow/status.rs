@@ -171,9 +171,8 @@ impl CommandContext {
                 .chain(problems);
             Vec::from_iter(lines).join("\n")
         };
-        // The reader of a pipe may have left.
         if !args.list {
-            let _ = writeln!(io::stdout(), "{text}");
+            println!("{text}");
         } else if is_running {
             eprintln!("{text}");
             match request_list(dir).await {
