@@ -26,7 +26,7 @@ use serde::Serialize;
 
 use super::{
     CommandContext, cache_directory, item_counter, pin_set::CONCURRENT_EDITS, read_input,
-    trash::quoted,
+    undo::quoted,
 };
 use crate::{
     exit::{CommandError, ExitReason},

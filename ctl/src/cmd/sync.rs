@@ -315,11 +315,7 @@ impl CommandContext {
             return Ok(ExitReason::Cancelled);
         }
         of_list.started_at = std::time::Instant::now();
-        let is_complete = of_list.apply(&mut report).await?;
-        if is_complete && report.prune && !report.plan.remove.is_empty() {
-            of_list.print_undo(Removal::Prune, None).await;
-        }
-        if !is_complete {
+        if !of_list.apply(&mut report).await? {
             return Ok(ExitReason::Cancelled);
         }
         self.encoding.print(&report)?;
@@ -410,10 +406,16 @@ impl CommandContext {
             start = self.start_of_removals() => start,
         };
         let removed = self.send_changes(&job(BulkAction::Unpin), removed).await;
-        if !matches!(removed, Ok(Some(_))) {
-            self.print_undo_after_stop(Removal::Prune, start);
+        let mut is_complete = matches!(removed, Ok(Some(_)));
+        if !report.plan.remove.is_empty() {
+            is_complete = self
+                .print_undo_of_many(Removal::Prune, start, is_complete)
+                .await;
         }
-        Ok(removed?.map(|sent| report.set_result(sent)).is_some())
+        if let Some(sent) = removed? {
+            report.set_result(sent);
+        }
+        Ok(is_complete)
     }
 
     /// Returns the pins that other owners would keep after an unpin.

@@ -1,6 +1,6 @@
 //! `trash`: lists, restores and gives up removed pins.
 
-use std::{path::PathBuf, time::Instant};
+use std::path::PathBuf;
 
 use clap::Subcommand;
 use futures::{Stream, TryStreamExt};
@@ -8,11 +8,9 @@ use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{
         query::Query,
-        time::Time,
         trash::{TrashEntry, TrashReport},
     },
-    id::{Cid, PeerId},
-    time::{Timestamp, millis},
+    id::PeerId,
     trash::Removal,
     units::{format_count, format_size},
 };
@@ -25,7 +23,7 @@ use super::{
     status::progress_bar,
 };
 use crate::{
-    args::{Global, help},
+    args::help,
     exit::{CommandError, ExitReason},
     output::{
         self, Encoding, Text, format_time,
@@ -36,10 +34,6 @@ use crate::{
     },
 };
 
-/// Tolerated difference between the clocks of the peers, in milliseconds.
-const CLOCK_OFFSET_MS: u64 = 10_000;
-/// Time for which a peer may continue the removals of a command that has ended, in milliseconds.
-const LATE_REMOVAL_MS: u64 = 60_000;
 const NOTES: &str = "\
 Exits with 4 if one of several CIDs is not in the trash, or if no peer confirms the content of a restored pin.";
 
@@ -101,7 +95,7 @@ pub(crate) struct RowFlags {
     reason: Option<String>,
 }
 
-fn name_of(reason: Removal) -> String {
+pub(super) fn name_of(reason: Removal) -> String {
     format!("{reason:?}").to_lowercase()
 }
 
@@ -181,52 +175,7 @@ impl Text for TrashReport {
     }
 }
 
-/// Returns the start of a command for the same peer and owner, with placeholders for secrets.
-pub(super) fn program(global: &Global) -> String {
-    let mut program = "ipfs-cluster-ctl".to_owned();
-    program.extend(
-        global
-            .has_host
-            .then(|| format!(" --host {}", quoted(&global.host))),
-    );
-    for (flag, is_set) in [
-        (" --https", global.https),
-        (" --no-check-certificate", global.no_check_certificate),
-        (" --force-http", global.force_http),
-    ] {
-        program.extend(is_set.then_some(flag));
-    }
-    for (flag, value, variable) in [
-        (" --token TOKEN", &global.token, "IPFS_CLUSTER_TOKEN"),
-        (
-            " --basic-auth USER:PASSWORD",
-            &global.basic_auth,
-            "CLUSTER_CREDENTIALS",
-        ),
-        (
-            " --secret SECRET",
-            &global.secret,
-            super::connect::SECRET_VARIABLE,
-        ),
-    ] {
-        let is_flag = !value.is_empty() && std::env::var(variable).ok().as_ref() != Some(value);
-        program.extend(is_flag.then_some(flag));
-    }
-    program.extend(
-        global
-            .tenant
-            .as_ref()
-            .map(|name| format!(" --tenant {name}")),
-    );
-    program
-}
-
-/// Returns a text as one word for a shell.
-pub(super) fn quoted(text: &str) -> String {
-    format!("'{}'", printable(text).replace('\'', r"'\''"))
-}
-
-const QUOTA_NOTE: &str = "note: the trash keeps only the newest pins that fit the quota, so removals can push out earlier ones";
+pub(super) const QUOTA_NOTE: &str = "note: the trash keeps only the newest pins that fit the quota, so removals can push out earlier ones";
 
 /// Names the selected CIDs that a change has not found.
 fn report_unknown(report: &TrashReport) -> ExitReason {
@@ -456,112 +405,5 @@ impl CommandContext {
             )
         );
         rows > 0
-    }
-
-    /// Returns the time of the cluster before many removals, if they go to the trash.
-    pub(super) async fn start_of_removals(&self) -> Option<(Timestamp, Instant)> {
-        let info = self.client.trash_info().await.ok()??;
-        let now = info.now.timestamp().filter(|_| info.enabled)?;
-        Some((now, Instant::now()))
-    }
-
-    /// Like [`Self::print_undo`], after an error or an interruption. The peer may not respond, and may still be at work.
-    pub(super) fn print_undo_after_stop(
-        &self,
-        reason: Removal,
-        start: Option<(Timestamp, Instant)>,
-    ) {
-        let Some((start, read_at)) = start else {
-            return self.print_trash_hint();
-        };
-        let end = start.plus_ms(millis(read_at.elapsed()) + LATE_REMOVAL_MS);
-        let ([since, until], cause) = ([start, end].map(Time::from), name_of(reason));
-        eprintln!(
-            "pins may have gone to the trash; to bring them back within 7 days, versions as ordinary pins: {} trash restore --reason {cause} --since {since} --until {until}",
-            self.program
-        );
-    }
-
-    fn print_trash_hint(&self) {
-        eprintln!("undo: see `{} trash ls`", self.program);
-    }
-
-    /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.
-    pub(super) async fn print_undo(&self, reason: Removal, cid: Option<Cid>) {
-        let (now, has_quota) = match self.client.trash_info().await {
-            Ok(Some(info)) if info.enabled => (info.now, info.has_quota),
-            Ok(_) => {
-                return eprintln!(
-                    "warning: this removal has no undo, because a peer is older than version 0.5.0"
-                );
-            }
-            // The removal itself has succeeded.
-            Err(_) if self.client.last_index() > 0 => return self.print_trash_hint(),
-            Err(_) => return,
-        };
-        // The leader continues the removal of a tenant, with its own clock.
-        let margin = match reason {
-            Removal::Tenant => CLOCK_OFFSET_MS,
-            _ => 1,
-        };
-        let (now, cause) = (now.timestamp().unwrap_or_default(), name_of(reason));
-        let since = (now.0).saturating_sub(millis(self.started_at.elapsed()) + margin);
-        let [since, until] = [Timestamp(since), now.plus_ms(margin)].map(Time::from);
-        let mut query = Query::parse(&format!("reason={cause}&since={since}"));
-        let rows = match cid {
-            Some(cid) => {
-                query.push("cids", cid);
-                cid.to_string()
-            }
-            None => format!("--reason {cause} --since {since} --until {until}"),
-        };
-        let is_unpin = matches!(reason, Removal::Unpin | Removal::Prune);
-        if !is_unpin {
-            query.push("limit", 1);
-        }
-        let (mut is_empty, mut has_versions) = (true, false);
-        let read = async {
-            let mut found = self.client.trash(&query).await?;
-            while let Some(row) = found.try_next().await? {
-                is_empty = false;
-                let owner = &row.claim.owner;
-                if let Some(number) = owner.version.filter(|_| is_unpin) {
-                    let (kind, name) = (printable(&owner.kind), printable(&owner.id));
-                    eprintln!("deleted version {number} of {kind} {name}");
-                    has_versions = true;
-                }
-            }
-            Ok::<_, Error>(())
-        };
-        let is_read = read.await.is_ok();
-        if is_read && is_empty && (cid.is_none() || is_unpin) {
-            return;
-        }
-        if has_quota {
-            eprintln!("{QUOTA_NOTE}");
-        }
-        let undo = match is_unpin && is_read && !has_versions {
-            true => "undo",
-            false => "to get the content back as an ordinary pin",
-        };
-        eprintln!(
-            "{undo} within 7 days: {} trash restore {rows}",
-            self.program
-        );
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn undo_repeats_the_connection_without_its_secrets() {
-        let line = "ctl --host h:1 --https --token t0p --basic-auth me:t0p --secret t0p --tenant acme pin rm a";
-        let args = crate::args::parse(line.split(' ').map(Into::into)).unwrap();
-        assert_eq!(
-            program(&args.global),
-            "ipfs-cluster-ctl --host 'h:1' --https --token TOKEN --basic-auth USER:PASSWORD --secret SECRET --tenant acme"
-        );
     }
 }

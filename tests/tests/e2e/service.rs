@@ -306,7 +306,12 @@ fn lost_output_is_an_error_unless_the_reader_has_left() {
         (binary::service(), "version", 0),
         (binary::service(), "--version", 0),
         (binary::service(), "completion bash", 0),
+        (binary::service(), "--help", 0),
+        (binary::service(), "man", 0),
+        (binary::ctl(), "--version", 0),
+        (binary::ctl(), "--help", 0),
         (binary::ctl(), "completion bash", 141),
+        (binary::ctl(), "man", 141),
     ] {
         let closed = std::io::pipe().unwrap().1;
         assert_eq!(

@@ -159,6 +159,22 @@ fn names_have_an_undo_after_a_lost_response_and_with_a_closed_stderr() {
             .next()
             .unwrap();
         assert_prints(peer, 0, &format!("trash restore {undo}"), &["1 restored"]);
+        let cid = add(peer, "name=single", b"other").await;
+        let stderr =
+            |host, names| String::from_utf8(unpin(host, names).output().unwrap().stderr).unwrap();
+        assert!(stderr(&relay, &cid).contains("trash ls` shows whether"));
+        assert_prints(peer, 0, "trash ls", &["single"]);
+        let (no_peer, two) = (
+            format!("/unix{}/none", peer.dir.display()),
+            format!("{cid} {cid}"),
+        );
+        for cids in [&cid, &two] {
+            let printed = stderr(&no_peer, cids);
+            assert!(
+                printed.contains("start the peer") && !printed.contains("trash"),
+                "{printed}"
+            );
+        }
         let mut unpin = unpin(&peer.addresses().rest[0], "b c");
         let closed = io::pipe().unwrap().1;
         assert!(unpin.stderr(closed).output().unwrap().status.success());

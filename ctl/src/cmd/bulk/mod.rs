@@ -104,23 +104,24 @@ impl CommandContext {
         let mut progress = Progress::new(&job);
         let removes = job.action == BulkAction::Unpin && !job.mode.dry_run;
         let start = match removes {
-            true => self.start_of_removals().await,
+            true => Some(self.start_of_removals().await),
             false => None,
         };
         let undo = self.name_undo();
         let is_sent = self.send_batches(&job, input, &mut progress, &undo).await;
         drop(undo);
         let report = progress.report;
-        if removes && progress.has_sent && !matches!(is_sent, Ok(true)) {
-            self.print_undo_after_stop(Removal::Unpin, start);
-        } else if removes && report.sum.applied > 0 {
-            // An interruption ends the wait for a peer that hangs.
-            tokio::select! {
-                () = self.print_undo(Removal::Unpin, None) => {}
-                Ok(()) = tokio::signal::ctrl_c() => return Ok(ExitReason::Cancelled),
-            }
+        let mut is_complete = matches!(is_sent, Ok(true));
+        if let Some(start) = start
+            && progress.has_sent
+            && (!is_complete || report.sum.applied > 0)
+        {
+            is_complete = self
+                .print_undo_of_many(Removal::Unpin, start, is_complete)
+                .await;
         }
-        if !is_sent? {
+        is_sent?;
+        if !is_complete {
             return Ok(ExitReason::Cancelled);
         }
         for kept in &report.sum.kept {

@@ -17,7 +17,7 @@ use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::sleep;
 
 use super::{LOCK_FILE, PROBLEM_FOUND, REPORT_INTERVAL, failed};
-use crate::cli::{CommandContext, CommandError, args::Follow};
+use crate::cli::{CommandContext, CommandError, args::Follow, stdout::Stdout};
 
 const STATUS_FILE: &str = "status.json";
 const LIST_REQUEST_FILE: &str = "list.request";
@@ -131,7 +131,7 @@ async fn request_list(dir: &Path) -> io::Result<()> {
     let list = fs::read_to_string(&path)?;
     match list.strip_prefix(ERROR_START) {
         Some(error) => Err(io::Error::other(error)),
-        None => io::stdout().write_all(list.as_bytes()),
+        None => Stdout.write_all(list.as_bytes()),
     }
 }
 
@@ -175,18 +175,13 @@ impl CommandContext {
             println!("{text}");
         } else if is_running {
             eprintln!("{text}");
-            match request_list(dir).await {
-                Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-                    return Err(failed(error));
-                }
-                _ => {}
-            }
+            request_list(dir).await.map_err(failed)?;
         } else {
             eprintln!("{text}");
             let opened = self.open_follower(config).await?;
             let listed = async {
                 opened.follower.load().await.map_err(failed)?;
-                write_list(&opened.follower, &status, io::stdout())
+                write_list(&opened.follower, &status, Stdout)
                     .await
                     .map_err(failed)
             };

@@ -1,0 +1,247 @@
+//! Tells how to bring back the pins that a command has moved to the trash.
+
+use std::time::Instant;
+
+use futures::TryStreamExt;
+use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_protocol::{
+    api::{query::Query, time::Time},
+    id::Cid,
+    time::{Timestamp, millis},
+    trash::Removal,
+};
+
+use super::{
+    CommandContext,
+    folder::FolderArgs,
+    name::KeyArgs,
+    pin::PinArgs,
+    site::SiteArgs,
+    tenant::TenantArgs,
+    trash::{QUOTA_NOTE, name_of},
+};
+use crate::{
+    args::{Command, Global},
+    exit::{CommandError, ExitReason},
+    output::table::printable,
+};
+
+/// Tolerated difference between the clocks of the peers, in milliseconds.
+const CLOCK_OFFSET_MS: u64 = 10_000;
+/// Time for which a peer may continue the removals of a command that has ended, in milliseconds.
+const LATE_REMOVAL_MS: u64 = 60_000;
+const NO_TRASH_WARNING: &str =
+    "warning: this removal has no undo, because a peer is older than version 0.5.0";
+
+/// Time of the cluster before many removals, and when it was read. `None` if they do not go to the trash.
+pub(super) type RemovalStart = Result<Option<(Timestamp, Instant)>, Error>;
+
+/// Returns the start of a command for the same peer and owner, with placeholders for secrets.
+pub(super) fn program(global: &Global) -> String {
+    let mut program = "ipfs-cluster-ctl".to_owned();
+    program.extend(
+        global
+            .has_host
+            .then(|| format!(" --host {}", quoted(&global.host))),
+    );
+    for (flag, is_set) in [
+        (" --https", global.https),
+        (" --no-check-certificate", global.no_check_certificate),
+        (" --force-http", global.force_http),
+    ] {
+        program.extend(is_set.then_some(flag));
+    }
+    for (flag, value, variable) in [
+        (" --token TOKEN", &global.token, "IPFS_CLUSTER_TOKEN"),
+        (
+            " --basic-auth USER:PASSWORD",
+            &global.basic_auth,
+            "CLUSTER_CREDENTIALS",
+        ),
+        (
+            " --secret SECRET",
+            &global.secret,
+            super::connect::SECRET_VARIABLE,
+        ),
+    ] {
+        let is_flag = !value.is_empty() && std::env::var(variable).ok().as_ref() != Some(value);
+        program.extend(is_flag.then_some(flag));
+    }
+    program.extend(
+        global
+            .tenant
+            .as_ref()
+            .map(|name| format!(" --tenant {name}")),
+    );
+    program
+}
+
+/// Returns a text as one word for a shell.
+pub(super) fn quoted(text: &str) -> String {
+    format!("'{}'", printable(text).replace('\'', r"'\''"))
+}
+
+/// Returns whether a command moves pins to the trash with one request.
+pub(super) fn is_single_removal(command: &Command) -> bool {
+    match command {
+        Command::Pin {
+            command: Some(pin @ PinArgs::Rm { .. }),
+        } => !pin.is_bulk(),
+        Command::Folder { command } => matches!(
+            command,
+            Some(FolderArgs::Rm { .. } | FolderArgs::Set { .. })
+        ),
+        Command::Site { command } => matches!(
+            command,
+            Some(
+                SiteArgs::Rm { unpin: true, .. }
+                    | SiteArgs::Rm {
+                        preview: Some(_),
+                        ..
+                    }
+            )
+        ),
+        Command::Key { command } => matches!(command, Some(KeyArgs::Rm { .. })),
+        Command::Tenant { command } => matches!(command, Some(TenantArgs::Rm { purge: true, .. })),
+        _ => false,
+    }
+}
+
+/// Points to the trash if a single removal has an unknown result. `None` stands for an interruption.
+pub(super) fn hint_at_trash(result: Option<&Result<ExitReason, CommandError>>, program: &str) {
+    let is_unknown = match result {
+        Some(Err(CommandError::Request(error))) => leaves_result_unknown(error),
+        result => result.is_none(),
+    };
+    if is_unknown {
+        print_trash_hint(program);
+    }
+}
+
+/// Returns whether a request may have had its effect despite this error.
+fn leaves_result_unknown(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::Http { .. } | Error::Timeout(_) | Error::Decode(_) | Error::Api { code: 500.., .. }
+    )
+}
+
+/// Stands for an undo if the peer has not told what went to the trash.
+fn print_trash_hint(program: &str) {
+    eprintln!("note: `{program} trash ls` shows whether pins were removed and can be restored");
+}
+
+impl CommandContext {
+    pub(super) async fn start_of_removals(&self) -> RemovalStart {
+        let info = self.client.trash_info().await?.filter(|info| info.enabled);
+        Ok(info.map(|info| (info.now.timestamp().unwrap_or_default(), Instant::now())))
+    }
+
+    /// Tells how to undo many removals. Returns `false` if they were not complete, or after an interruption.
+    pub(super) async fn print_undo_of_many(
+        &self,
+        reason: Removal,
+        start: RemovalStart,
+        is_complete: bool,
+    ) -> bool {
+        if is_complete {
+            tokio::select! {
+                () = self.print_undo(reason, None) => return true,
+                Ok(()) = tokio::signal::ctrl_c() => {}
+            }
+        }
+        // The peer may not respond, and may still be at work.
+        match start {
+            Ok(Some((start, read_at))) => {
+                let end = start.plus_ms(millis(read_at.elapsed()) + LATE_REMOVAL_MS);
+                let ([since, until], cause) = ([start, end].map(Time::from), name_of(reason));
+                eprintln!(
+                    "pins may have gone to the trash; to bring them back within 7 days, versions as ordinary pins: {} trash restore --reason {cause} --since {since} --until {until}",
+                    self.program
+                );
+            }
+            Ok(None) => eprintln!("{NO_TRASH_WARNING}"),
+            Err(error) if leaves_result_unknown(&error) || self.client.last_index() > 0 => {
+                print_trash_hint(&self.program)
+            }
+            // The peer was not reachable, or has refused the login.
+            Err(_) => {}
+        }
+        false
+    }
+
+    /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.
+    pub(super) async fn print_undo(&self, reason: Removal, cid: Option<Cid>) {
+        let (now, has_quota) = match self.client.trash_info().await {
+            Ok(Some(info)) if info.enabled => (info.now, info.has_quota),
+            Ok(_) => return eprintln!("{NO_TRASH_WARNING}"),
+            // The removal itself has succeeded.
+            Err(_) if self.client.last_index() > 0 => return print_trash_hint(&self.program),
+            Err(_) => return,
+        };
+        // The leader continues the removal of a tenant, with its own clock.
+        let margin = match reason {
+            Removal::Tenant => CLOCK_OFFSET_MS,
+            _ => 1,
+        };
+        let (now, cause) = (now.timestamp().unwrap_or_default(), name_of(reason));
+        let since = (now.0).saturating_sub(millis(self.started_at.elapsed()) + margin);
+        let [since, until] = [Timestamp(since), now.plus_ms(margin)].map(Time::from);
+        let mut query = Query::parse(&format!("reason={cause}&since={since}"));
+        let rows = match cid {
+            Some(cid) => {
+                query.push("cids", cid);
+                cid.to_string()
+            }
+            None => format!("--reason {cause} --since {since} --until {until}"),
+        };
+        let is_unpin = matches!(reason, Removal::Unpin | Removal::Prune);
+        if !is_unpin {
+            query.push("limit", 1);
+        }
+        let (mut is_empty, mut has_versions) = (true, false);
+        let read = async {
+            let mut found = self.client.trash(&query).await?;
+            while let Some(row) = found.try_next().await? {
+                is_empty = false;
+                let owner = &row.claim.owner;
+                if let Some(number) = owner.version.filter(|_| is_unpin) {
+                    let (kind, name) = (printable(&owner.kind), printable(&owner.id));
+                    eprintln!("deleted version {number} of {kind} {name}");
+                    has_versions = true;
+                }
+            }
+            Ok::<_, Error>(())
+        };
+        let is_read = read.await.is_ok();
+        if is_read && is_empty && (cid.is_none() || is_unpin) {
+            return;
+        }
+        if has_quota {
+            eprintln!("{QUOTA_NOTE}");
+        }
+        let undo = match is_unpin && is_read && !has_versions {
+            true => "undo",
+            false => "to get the content back as an ordinary pin",
+        };
+        eprintln!(
+            "{undo} within 7 days: {} trash restore {rows}",
+            self.program
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn undo_repeats_the_connection_without_its_secrets() {
+        let line = "ctl --host h:1 --https --token t0p --basic-auth me:t0p --secret t0p --tenant acme pin rm a";
+        let args = crate::args::parse(line.split(' ').map(Into::into)).unwrap();
+        assert_eq!(
+            program(&args.global),
+            "ipfs-cluster-ctl --host 'h:1' --https --token TOKEN --basic-auth USER:PASSWORD --secret SECRET --tenant acme"
+        );
+    }
+}
