@@ -4,7 +4,7 @@ use std::{
     fmt, io,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -98,8 +98,9 @@ struct Inner {
     /// Index of the server that responded last.
     reached: AtomicUsize,
     options: Options,
-    /// Highest log index in a response to a write.
+    /// Highest log index in a response to a write or a linearizable read.
     index: AtomicU64,
+    has_written: AtomicBool,
 }
 
 impl fmt::Debug for Client {
@@ -150,6 +151,7 @@ impl Client {
                 reached: AtomicUsize::new(0),
                 options,
                 index: AtomicU64::new(0),
+                has_written: AtomicBool::new(false),
             }),
             None,
             None,
@@ -176,6 +178,13 @@ impl Client {
     #[must_use]
     pub fn last_index(&self) -> u64 {
         self.0.index.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a peer has acknowledged a write of this client.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_written(&self) -> bool {
+        self.0.has_written.load(Ordering::Relaxed)
     }
 
     /// Returns all servers with their indexes, starting with the one that responded last.
@@ -340,6 +349,7 @@ impl Client {
         body: Body,
     ) -> Result<(&Server, Response<ResponseBody>), Error> {
         self.log_text(&format!("{method} {path}"));
+        let is_write = !method.is_safe() && !path.contains("dry-run=true");
         let mut request = self.request(method, path, content_type, body)?;
         let mut failed = Vec::new();
         for (index, server) in self.servers() {
@@ -347,6 +357,10 @@ impl Client {
                 Ok(response) => {
                     self.0.reached.store(index, Ordering::Relaxed);
                     self.record_index(&response);
+                    self.0.has_written.fetch_or(
+                        is_write && response.status().is_success(),
+                        Ordering::Relaxed,
+                    );
                     self.log_text(&response.status().to_string());
                     return Ok((server, response));
                 }

@@ -16,7 +16,7 @@ use ipfs_cluster_protocol::{
     records::folder::check_name,
 };
 
-use super::{CommandContext, parse_link};
+use super::{CommandContext, parse_link, searching};
 use crate::{exit::CommandError, output::table::printable};
 
 /// Maximum number of rows of the trash that are compared. One CID can have several.
@@ -75,7 +75,8 @@ fn unique(
             printable(&format!(
                 "\"{name}\" is not a CID, and the search for this name has failed: {error}"
             )),
-        )),
+        )
+        .with_next_step(error.hint())),
     }
 }
 
@@ -219,7 +220,7 @@ impl CommandContext {
                 .any(|pin| !is_further(pin) && (pin.name != name || !has_own_name(pin)));
             Ok(own.iter().chain(&further).map(|pin| pin.cid).collect())
         };
-        match found.await {
+        match searching(&printable(name), found).await {
             Ok(_) if is_version => {
                 let text = printable(&format!(
                     "\"{name}\" is the name of a folder or a site, which has versions"

@@ -391,8 +391,8 @@ impl CommandContext {
             return Ok(false);
         };
         report.applied = true;
-        if written.failures > 0 || !report.prune {
-            report.prune = false;
+        report.prune &= written.failures == 0;
+        if !report.prune || report.plan.remove.is_empty() {
             report.set_result(written);
             return Ok(true);
         }
@@ -406,16 +406,11 @@ impl CommandContext {
             start = self.start_of_removals() => start,
         };
         let removed = self.send_changes(&job(BulkAction::Unpin), removed).await;
-        let mut is_complete = matches!(removed, Ok(Some(_)));
-        if !report.plan.remove.is_empty() {
-            is_complete = self
-                .print_undo_of_many(Removal::Prune, start, is_complete)
-                .await;
-        }
-        if let Some(sent) = removed? {
-            report.set_result(sent);
-        }
-        Ok(is_complete)
+        let complete = removed.as_ref().ok().and_then(Option::as_ref);
+        let is_printed = self
+            .print_undo_of_many(Removal::Prune, start, complete)
+            .await;
+        Ok(removed?.map(|sent| report.set_result(sent)).is_some() && is_printed)
     }
 
     /// Returns the pins that other owners would keep after an unpin.

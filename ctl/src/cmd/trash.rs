@@ -325,7 +325,7 @@ impl CommandContext {
         }
         if report.without_expiry > 0 {
             eprintln!(
-                "{} had expired, and returned without an expiry",
+                "{} had expired or had less than a minute left, and returned without an expiry",
                 counted(report.without_expiry, "pin")
             );
         }

@@ -1,9 +1,12 @@
 //! Tells how to bring back the pins that a command has moved to the trash.
 
-use std::time::Instant;
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Instant,
+};
 
 use futures::TryStreamExt;
-use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_ctl::client::{Client, Error};
 use ipfs_cluster_protocol::{
     api::{query::Query, time::Time},
     id::Cid,
@@ -13,6 +16,7 @@ use ipfs_cluster_protocol::{
 
 use super::{
     CommandContext,
+    bulk::BulkReport,
     folder::FolderArgs,
     name::KeyArgs,
     pin::PinArgs,
@@ -33,7 +37,7 @@ const LATE_REMOVAL_MS: u64 = 60_000;
 const NO_TRASH_WARNING: &str =
     "warning: this removal has no undo, because a peer is older than version 0.5.0";
 
-/// Time of the cluster before many removals, and when it was read. `None` if they do not go to the trash.
+/// Time of the cluster before many removals, and when ctl asked for it. `None` if they do not go to the trash.
 pub(super) type RemovalStart = Result<Option<(Timestamp, Instant)>, Error>;
 
 /// Returns the start of a command for the same peer and owner, with placeholders for secrets.
@@ -82,7 +86,7 @@ pub(super) fn quoted(text: &str) -> String {
 }
 
 /// Returns whether a command moves pins to the trash with one request.
-pub(super) fn is_single_removal(command: &Command) -> bool {
+fn is_single_removal(command: &Command) -> bool {
     match command {
         Command::Pin {
             command: Some(pin @ PinArgs::Rm { .. }),
@@ -107,77 +111,129 @@ pub(super) fn is_single_removal(command: &Command) -> bool {
     }
 }
 
-/// Points to the trash if a single removal has an unknown result. `None` stands for an interruption.
-pub(super) fn hint_at_trash(result: Option<&Result<ExitReason, CommandError>>, program: &str) {
-    let is_unknown = match result {
-        Some(Err(CommandError::Request(error))) => leaves_result_unknown(error),
-        result => result.is_none(),
-    };
-    if is_unknown {
-        print_trash_hint(program);
+/// Undo for a command that stops before it has printed one. It needs no request, because the peer may have failed.
+#[derive(Debug, Clone, Default)]
+pub(super) struct FallbackUndo(Arc<Mutex<Option<Fallback>>>);
+
+#[derive(Debug)]
+struct Fallback {
+    text: String,
+    client: Client,
+    /// Whether the peer was reachable at the start of concurrent requests.
+    was_reachable: bool,
+}
+
+impl FallbackUndo {
+    fn replace(&self, fallback: Option<Fallback>) -> Option<Fallback> {
+        let mut present = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut present, fallback)
     }
-}
 
-/// Returns whether a request may have had its effect despite this error.
-fn leaves_result_unknown(error: &Error) -> bool {
-    matches!(
-        error,
-        Error::Http { .. } | Error::Timeout(_) | Error::Decode(_) | Error::Api { code: 500.., .. }
-    )
-}
-
-/// Stands for an undo if the peer has not told what went to the trash.
-fn print_trash_hint(program: &str) {
-    eprintln!("note: `{program} trash ls` shows whether pins were removed and can be restored");
+    /// Prints the undo if a command with this result may have removed pins.
+    pub(super) fn print(&self, result: &Result<ExitReason, CommandError>) {
+        let Some(fallback) = self.replace(None) else {
+            return;
+        };
+        let is_unknown = match result {
+            Ok(ExitReason::Cancelled) => true,
+            Ok(_) => return,
+            Err(CommandError::Request(Error::Connect { .. })) => fallback.was_reachable,
+            Err(CommandError::Request(error)) => matches!(
+                error,
+                Error::Http { .. }
+                    | Error::Timeout(_)
+                    | Error::Decode(_)
+                    | Error::Api { code: 500.., .. }
+            ),
+            Err(_) => false,
+        };
+        if is_unknown || fallback.client.has_written() {
+            eprintln!("{}", fallback.text);
+        }
+    }
 }
 
 impl CommandContext {
-    pub(super) async fn start_of_removals(&self) -> RemovalStart {
-        let info = self.client.trash_info().await?.filter(|info| info.enabled);
-        Ok(info.map(|info| (info.now.timestamp().unwrap_or_default(), Instant::now())))
+    /// Stands for an undo if it is unknown what went to the trash.
+    fn trash_hint(&self) -> String {
+        format!(
+            "note: `{} trash ls` shows whether pins were removed and can be restored",
+            self.program
+        )
     }
 
-    /// Tells how to undo many removals. Returns `false` if they were not complete, or after an interruption.
+    fn set_fallback(&self, text: String, was_reachable: bool) {
+        let client = self.client.clone();
+        self.fallback_undo.replace(Some(Fallback {
+            text,
+            client,
+            was_reachable,
+        }));
+    }
+
+    /// Prepares the undo of a command that removes pins with one request.
+    pub(super) fn prepare_undo(&self, command: &Command) {
+        if is_single_removal(command) {
+            self.set_fallback(self.trash_hint(), false);
+        }
+    }
+
+    pub(super) async fn start_of_removals(&self) -> RemovalStart {
+        let asked_at = Instant::now();
+        let info = self.client.trash_info().await?.filter(|info| info.enabled);
+        Ok(info.map(|info| (info.now.timestamp().unwrap_or_default(), asked_at)))
+    }
+
+    /// Tells how to undo many removals, which have a report if they were complete. Returns `false` after an interruption.
     pub(super) async fn print_undo_of_many(
         &self,
         reason: Removal,
         start: RemovalStart,
-        is_complete: bool,
+        report: Option<&BulkReport>,
     ) -> bool {
-        if is_complete {
-            tokio::select! {
-                () = self.print_undo(reason, None) => return true,
-                Ok(()) = tokio::signal::ctrl_c() => {}
-            }
-        }
-        // The peer may not respond, and may still be at work.
-        match start {
-            Ok(Some((start, read_at))) => {
-                let end = start.plus_ms(millis(read_at.elapsed()) + LATE_REMOVAL_MS);
+        let text = match start {
+            Ok(Some((start, asked_at))) => {
+                // Both times are rounded down.
+                let margin = report.map_or(LATE_REMOVAL_MS, |_| 2);
+                let end = start.plus_ms(millis(asked_at.elapsed()) + margin);
                 let ([since, until], cause) = ([start, end].map(Time::from), name_of(reason));
-                eprintln!(
-                    "pins may have gone to the trash; to bring them back within 7 days, versions as ordinary pins: {} trash restore --reason {cause} --since {since} --until {until}",
+                let others = report.map_or(" along with any removed in the next minute", |_| "");
+                format!(
+                    "pins may have gone to the trash; to bring them back within 7 days{others}, versions as ordinary pins: {} trash restore --reason {cause} --since {since} --until {until}",
                     self.program
-                );
+                )
             }
-            Ok(None) => eprintln!("{NO_TRASH_WARNING}"),
-            Err(error) if leaves_result_unknown(&error) || self.client.last_index() > 0 => {
-                print_trash_hint(&self.program)
-            }
-            // The peer was not reachable, or has refused the login.
-            Err(_) => {}
+            Ok(None) => NO_TRASH_WARNING.to_owned(),
+            Err(_) => self.trash_hint(),
+        };
+        self.set_fallback(text, start.is_ok());
+        if report.is_none_or(|report| report.sum.applied == 0) {
+            return true;
         }
-        false
+        tokio::select! {
+            () = self.print_undo(reason, None) => true,
+            Ok(()) = tokio::signal::ctrl_c() => false,
+        }
     }
 
     /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.
     pub(super) async fn print_undo(&self, reason: Removal, cid: Option<Cid>) {
+        self.print_undo_from_trash(reason, cid).await;
+        self.fallback_undo.replace(None);
+    }
+
+    async fn print_undo_from_trash(&self, reason: Removal, cid: Option<Cid>) {
         let (now, has_quota) = match self.client.trash_info().await {
             Ok(Some(info)) if info.enabled => (info.now, info.has_quota),
             Ok(_) => return eprintln!("{NO_TRASH_WARNING}"),
             // The removal itself has succeeded.
-            Err(_) if self.client.last_index() > 0 => return print_trash_hint(&self.program),
-            Err(_) => return,
+            Err(_) => {
+                let fallback = self.fallback_undo.replace(None);
+                return eprintln!(
+                    "{}",
+                    fallback.map_or_else(|| self.trash_hint(), |fallback| fallback.text)
+                );
+            }
         };
         // The leader continues the removal of a tenant, with its own clock.
         let margin = match reason {
@@ -193,7 +249,7 @@ impl CommandContext {
                 query.push("cids", cid);
                 cid.to_string()
             }
-            None => format!("--reason {cause} --since {since} --until {until}"),
+            None => format!("--reason {cause}"),
         };
         let is_unpin = matches!(reason, Removal::Unpin | Removal::Prune);
         if !is_unpin {
@@ -225,7 +281,7 @@ impl CommandContext {
             false => "to get the content back as an ordinary pin",
         };
         eprintln!(
-            "{undo} within 7 days: {} trash restore {rows}",
+            "{undo} within 7 days: {} trash restore {rows} --since {since} --until {until}",
             self.program
         );
     }

@@ -81,8 +81,13 @@ fn undo_of_names(peer: &Peer, unpin: &str) -> String {
     undo.replace(&host, "")
 }
 
-/// Returns the port of a relay to a peer that loses the responses to the unpins of names.
-fn losing_relay(peer: &Peer) -> u16 {
+fn is_unpin(request: &str) -> bool {
+    (request.starts_with("POST /pins") || request.starts_with("DELETE "))
+        && !request.contains("dry-run=true")
+}
+
+/// Returns the port of a relay to a peer that loses the responses to some requests.
+fn losing_relay(peer: &Peer, loses_response: fn(&str) -> bool) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let target = peer.addresses().rest[0]
@@ -107,8 +112,7 @@ fn losing_relay(peer: &Peer) -> u16 {
             let loses = is_lost.clone();
             thread::spawn(move || {
                 copy(from, to, &|text| {
-                    let is_unpin = text.starts_with("POST /pins") || text.starts_with("DELETE ");
-                    loses.fetch_or(is_unpin && !text.contains("dry-run=true"), Ordering::SeqCst);
+                    loses.fetch_or(loses_response(text), Ordering::SeqCst);
                     true
                 });
             });
@@ -133,7 +137,7 @@ fn names_have_an_undo_after_a_lost_response_and_with_a_closed_stderr() {
                 .args(names.split(' '));
             ctl
         };
-        let relay = format!("127.0.0.1:{}", losing_relay(peer));
+        let relay = format!("127.0.0.1:{}", losing_relay(peer, is_unpin));
         for names in ["c", "b c"] {
             let output = unpin(&relay, names).output().unwrap();
             let printed = String::from_utf8(output.stderr).unwrap();
@@ -168,13 +172,18 @@ fn names_have_an_undo_after_a_lost_response_and_with_a_closed_stderr() {
             format!("/unix{}/none", peer.dir.display()),
             format!("{cid} {cid}"),
         );
-        for cids in [&cid, &two] {
+        for cids in [&cid, &two, "a"] {
             let printed = stderr(&no_peer, cids);
             assert!(
                 printed.contains("start the peer") && !printed.contains("trash"),
                 "{printed}"
             );
         }
+        let printed = stderr(&relay, "unknown");
+        assert!(
+            printed.contains("no pin is named") && !printed.contains("trash"),
+            "{printed}"
+        );
         let mut unpin = unpin(&peer.addresses().rest[0], "b c");
         let closed = io::pipe().unwrap().1;
         assert!(unpin.stderr(closed).output().unwrap().status.success());
@@ -188,26 +197,38 @@ fn prune_has_an_undo_after_a_lost_response() {
         let peer = &cluster.peers[0];
         let list = peer.dir.join("list.txt");
         let sync = format!("pin sync --yes --prune --allow-empty {}", list.display());
-        // This CID contains its content.
-        fs::write(&list, "bafkqabtimvwgy3yk pruned\n").unwrap();
-        run(peer, 0, &sync);
-        fs::write(&list, "").unwrap();
-        let mut ctl = Command::new(binary::ctl());
-        ctl.env_clear()
-            .arg(format!("--host=127.0.0.1:{}", losing_relay(peer)));
-        let output = ctl.args(sync.split(' ')).output().unwrap();
-        let printed = String::from_utf8(output.stderr).unwrap();
-        assert!(!output.status.success(), "{printed}");
-        assert_prints(peer, 0, "trash ls", &["pruned"]);
-        let undo = printed
-            .split("' trash restore ")
-            .nth(1)
-            .expect(&printed)
-            .lines()
-            .next()
-            .unwrap();
-        assert_prints(peer, 0, &format!("trash restore {undo}"), &["1 restored"]);
-        assert_prints(peer, 0, "pin ls", &["pruned"]);
+        static HAS_UNPINNED: AtomicBool = AtomicBool::new(false);
+        let follows_write = |request: &str| {
+            HAS_UNPINNED.fetch_or(is_unpin(request), Ordering::SeqCst)
+                && request.starts_with("GET ")
+        };
+        for (loses_response, is_complete) in
+            [(is_unpin as fn(&str) -> bool, false), (follows_write, true)]
+        {
+            // This CID contains its content.
+            fs::write(&list, "bafkqabtimvwgy3yk pruned\n").unwrap();
+            run(peer, 0, &sync);
+            fs::write(&list, "").unwrap();
+            let mut ctl = Command::new(binary::ctl());
+            ctl.env_clear().arg(format!(
+                "--host=127.0.0.1:{}",
+                losing_relay(peer, loses_response)
+            ));
+            let output = ctl.args(sync.split(' ')).output().unwrap();
+            let printed = String::from_utf8(output.stderr).unwrap();
+            assert_eq!(output.status.success(), is_complete, "{printed}");
+            assert_eq!(printed.contains("next minute"), !is_complete, "{printed}");
+            assert_prints(peer, 0, "trash ls", &["pruned"]);
+            let undo = printed
+                .split("' trash restore ")
+                .nth(1)
+                .expect(&printed)
+                .lines()
+                .next()
+                .unwrap();
+            assert_prints(peer, 0, &format!("trash restore {undo}"), &["1 restored"]);
+            assert_prints(peer, 0, "pin ls", &["pruned"]);
+        }
     });
 }
 

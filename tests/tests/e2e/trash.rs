@@ -29,6 +29,37 @@ async fn until_logged(peer: &Peer, text: &str) {
 }
 
 #[test]
+fn undo_restores_only_its_own_removal() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let cid = add(peer, "name=lasting", b"same").await;
+        let printed = run(peer, 0, "pin rm lasting");
+        let undo = printed
+            .split("' trash restore ")
+            .nth(1)
+            .expect(&printed)
+            .lines()
+            .next()
+            .unwrap();
+        add(peer, "name=later&expire-in=1h", b"same").await;
+        run(peer, 0, "pin rm later");
+        assert_prints(peer, 0, &format!("trash restore {undo}"), &["1 restored"]);
+        let pin = get(peer, &format!("/allocations/{cid}")).await;
+        assert_eq!(
+            [&pin["name"], &pin["expire_at"]],
+            ["lasting", "0001-01-01T00:00:00Z"]
+        );
+        assert_prints(
+            peer,
+            1,
+            &format!("trash restore {undo}"),
+            &["already restored"],
+        );
+    });
+}
+
+#[test]
 fn printed_command_restores_pins_with_all_options() {
     run_test(async {
         let mut cluster = Cluster::start(Setup::with_peers(2)).await;

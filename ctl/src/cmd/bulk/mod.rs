@@ -111,17 +111,16 @@ impl CommandContext {
         let is_sent = self.send_batches(&job, input, &mut progress, &undo).await;
         drop(undo);
         let report = progress.report;
-        let mut is_complete = matches!(is_sent, Ok(true));
-        if let Some(start) = start
-            && progress.has_sent
-            && (!is_complete || report.sum.applied > 0)
-        {
-            is_complete = self
-                .print_undo_of_many(Removal::Unpin, start, is_complete)
-                .await;
-        }
-        is_sent?;
-        if !is_complete {
+        let complete = matches!(is_sent, Ok(true)).then_some(&report);
+        let is_interrupted = match start.filter(|_| progress.has_sent) {
+            Some(start) => {
+                !self
+                    .print_undo_of_many(Removal::Unpin, start, complete)
+                    .await
+            }
+            None => false,
+        };
+        if !is_sent? || is_interrupted {
             return Ok(ExitReason::Cancelled);
         }
         for kept in &report.sum.kept {

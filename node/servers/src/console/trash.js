@@ -63,7 +63,7 @@ const progressText = ({ rows }) => `${count(rows, 'entry', 'entries')} restored 
 function showResult({ rows, stored, missing, missing_cids: cids, failed, errors, without_expiry: lasting, unknown_cids: unknown = [] }) {
   if (!rows && !failed) return notify('Nothing was restored: the trash has no such entries.', false, true);
   const summary = `${count(rows, 'entry', 'entries')} restored.${stored ? ` The content of ${count(stored, 'pin')} is stored.` : ''}${
-    lasting ? ` ${count(lasting, 'pin')} had expired, and will not expire again.` : ''}`;
+    lasting ? ` ${count(lasting, 'pin')} had expired or had less than a minute left, and will not expire.` : ''}`;
   if (!missing && !failed && !unknown.length) return notify(summary, false, lasting > 0);
   const content = html`<p>${summary}</p>
     ${missing > 0 && html`<p><b class="bad">No peer has confirmed the content of ${count(missing, 'pin')}.</b> The peers keep searching. If you have the files, add them again.</p>${firstOf(cids, missing)}`}
