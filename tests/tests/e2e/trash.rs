@@ -60,6 +60,33 @@ fn undo_restores_only_its_own_removal() {
 }
 
 #[test]
+fn parts_return_with_the_names_of_their_root() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, data) = (&cluster.peers[0], random_bytes(900_000));
+        for name in ["first", "second", "third"] {
+            add(
+                peer,
+                &format!("shard=true&shard-size=400000&name={name}"),
+                &data,
+            )
+            .await;
+            run(peer, 0, &format!("pin rm {name}"));
+        }
+        run(peer, 0, "trash restore second");
+        let pins = run(peer, 0, "pin ls");
+        assert!(
+            pins.lines().count() > 3 && pins.lines().all(|pin| pin.contains("| second")),
+            "{pins}"
+        );
+        assert_eq!(
+            cat(peer, &add(peer, "only-hash=true", &data).await).await,
+            data
+        );
+    });
+}
+
+#[test]
 fn printed_command_restores_pins_with_all_options() {
     run_test(async {
         let mut cluster = Cluster::start(Setup::with_peers(2)).await;

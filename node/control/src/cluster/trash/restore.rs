@@ -120,6 +120,8 @@ impl Restore {
             let (mut parts, failed) = (Rows::of_root(&row).unwrap_or_default(), self.report.failed);
             while let Some(mut page) = parts.next(&self.cluster).await? {
                 page.retain(|row| row.part_of().is_some());
+                // A part that was removed several times gets the options of its first row.
+                page.sort_by_key(|part| part.id.0.0.abs_diff(row.id.0.0));
                 self.restore_rows(page, None).await?;
             }
             ready.extend((self.report.failed == failed).then_some(row));
