@@ -8,10 +8,15 @@ use std::{
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::{Client, Error};
 use ipfs_cluster_protocol::{
-    api::{query::Query, time::Time},
+    api::{bulk::BulkResult, query::Query, time::Time},
     id::Cid,
     time::{Timestamp, millis},
     trash::Removal,
+};
+
+use tokio::signal::{
+    ctrl_c,
+    unix::{SignalKind, signal},
 };
 
 use super::{
@@ -111,6 +116,15 @@ fn is_single_removal(command: &Command) -> bool {
     }
 }
 
+/// Waits for Ctrl-C, or for the signal with which `timeout` and service managers would end a command without its undo.
+pub(super) async fn removal_interrupted() -> std::io::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        interrupted = ctrl_c() => interrupted,
+        _ = terminate.recv() => Ok(()),
+    }
+}
+
 /// Undo for a command that stops before it has printed one. It needs no request, because the peer may have failed.
 #[derive(Debug, Clone, Default)]
 pub(super) struct FallbackUndo(Arc<Mutex<Option<Fallback>>>);
@@ -207,12 +221,15 @@ impl CommandContext {
             Err(_) => self.trash_hint(),
         };
         self.set_fallback(text, start.is_ok());
-        if report.is_none_or(|report| report.sum.applied == 0) {
+        // A line with an error of the server has an unknown result.
+        let may_have_removed =
+            |sum: &BulkResult| sum.applied > 0 || sum.failed.iter().any(|line| line.code >= 500);
+        if !report.is_some_and(|report| may_have_removed(&report.sum)) {
             return true;
         }
         tokio::select! {
             () = self.print_undo(reason, None) => true,
-            Ok(()) = tokio::signal::ctrl_c() => false,
+            Ok(()) = removal_interrupted() => false,
         }
     }
 
@@ -242,7 +259,7 @@ impl CommandContext {
         };
         let (now, cause) = (now.timestamp().unwrap_or_default(), name_of(reason));
         let since = (now.0).saturating_sub(millis(self.started_at.elapsed()) + margin);
-        let [since, until] = [Timestamp(since), now.plus_ms(margin)].map(Time::from);
+        let (since, mut until) = (Time::from(Timestamp(since)), now.plus_ms(margin));
         let mut query = Query::parse(&format!("reason={cause}&since={since}"));
         let rows = match cid {
             Some(cid) => {
@@ -260,6 +277,10 @@ impl CommandContext {
             let mut found = self.client.trash(&query).await?;
             while let Some(row) = found.try_next().await? {
                 is_empty = false;
+                // After a failover, another peer with another clock has made the row.
+                if cid.is_some() {
+                    until = until.max(row.removed_at.timestamp().unwrap_or_default());
+                }
                 let owner = &row.claim.owner;
                 if let Some(number) = owner.version.filter(|_| is_unpin) {
                     let (kind, name) = (printable(&owner.kind), printable(&owner.id));
@@ -281,8 +302,9 @@ impl CommandContext {
             false => "to get the content back as an ordinary pin",
         };
         eprintln!(
-            "{undo} within 7 days: {} trash restore {rows} --since {since} --until {until}",
-            self.program
+            "{undo} within 7 days: {} trash restore {rows} --since {since} --until {}",
+            self.program,
+            Time::from(until)
         );
     }
 }

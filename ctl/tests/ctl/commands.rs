@@ -591,6 +591,58 @@ fn completions_manual_and_command_list_are_printed() {
 }
 
 #[test]
+fn unpins_with_an_unknown_result_have_an_undo() {
+    let info = r#"{"enabled":true,"has_quota":false,"tenants":[],"rows":0,"bytes":0,"now":"2026-11-22T13:57:18Z"}"#;
+    for (code, has_undo) in [(503, true), (404, false)] {
+        let line =
+            |n, cid| format!(r#"{{"line":{n},"cid":"{cid}","code":{code},"message":"failed"}}"#);
+        let result = format!(
+            r#"{{"lines":2,"applied":0,"unchanged":0,"failed":[{},{}]}}"#,
+            line(1, CID),
+            line(2, OTHER)
+        );
+        let server = StubServer::start(vec![
+            ("GET /trash/info", OK, info.to_owned()),
+            ("POST /pins", OK, result),
+        ]);
+        let run = server.run(&["pin", "rm", CID, OTHER]);
+        assert!(run.out.contains("2 failed"), "{run:?}");
+        assert_eq!(
+            run.err.contains("trash restore --reason unpin"),
+            has_undo,
+            "{run:?}"
+        );
+    }
+}
+
+#[test]
+fn terminated_unpins_point_to_the_trash() {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+    let host = listener.local_addr().unwrap().to_string();
+    let mut ctl = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-ctl").unwrap());
+    let ctl = ctl
+        .env_clear()
+        .args(["--host", &host, "pin", "rm", CID, OTHER]);
+    let ctl = ctl.stderr(Stdio::piped()).spawn().unwrap();
+    // Only the unpin keeps its connection, and gets no response.
+    let mut connections = listener.incoming().map(Result::unwrap);
+    let _unpin = std::iter::from_fn(|| {
+        connections
+            .next()
+            .map(|mut stream| (head(&mut stream), stream))
+    })
+    .find(|(head, _)| head.starts_with("POST /pins"));
+    let pid = rustix::process::Pid::from_child(&ctl);
+    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+    let output = ctl.wait_with_output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.code() == Some(125) && printed.contains("trash ls"),
+        "{output:?}"
+    );
+}
+
+#[test]
 fn closed_stdout_exits_with_141_silently() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);

@@ -62,7 +62,7 @@ pub struct TrashReport {
     pub done: bool,
     /// Number of the restored or deleted rows.
     pub rows: u64,
-    /// Number of the restored rows that had expired, and now have no expiry.
+    /// Number of the restored rows that had expired or had less than a minute left, and now have no expiry.
     pub without_expiry: u64,
     /// Number of the rows that stay in the trash because of an error.
     pub failed: u64,

@@ -181,7 +181,12 @@ impl CommandContext {
         }
         let mut batches = Box::pin(self.batches(job.action, input)?);
         let started_at = Instant::now();
-        let interrupted = tokio::signal::ctrl_c();
+        let interrupted = async {
+            match job.action {
+                BulkAction::Unpin => super::undo::removal_interrupted().await,
+                _ => tokio::signal::ctrl_c().await,
+            }
+        };
         tokio::pin!(interrupted);
         let mut in_flight = FuturesOrdered::new();
         let mut waiting: Option<Batch> = None;
