@@ -8,7 +8,7 @@ use std::{
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::{Client, Error};
 use ipfs_cluster_protocol::{
-    api::{bulk::BulkResult, query::Query, time::Time},
+    api::{query::Query, time::Time},
     id::Cid,
     time::{Timestamp, millis},
     trash::Removal,
@@ -221,10 +221,12 @@ impl CommandContext {
             Err(_) => self.trash_hint(),
         };
         self.set_fallback(text, start.is_ok());
-        // A line with an error of the server has an unknown result.
-        let may_have_removed =
-            |sum: &BulkResult| sum.applied > 0 || sum.failed.iter().any(|line| line.code >= 500);
-        if !report.is_some_and(|report| may_have_removed(&report.sum)) {
+        // A line with an error of the server has an unknown result, and so may one that the report does not list.
+        let may_have_removed = |report: &BulkReport| {
+            let refused = report.sum.failed.iter().filter(|line| line.code < 500);
+            report.sum.applied > 0 || report.failures > refused.count() as u64
+        };
+        if !report.is_some_and(may_have_removed) {
             return true;
         }
         tokio::select! {
