@@ -1,13 +1,16 @@
-//! Delays repeated reads after the end of a stream, and reports the traffic.
+//! Corrects how libp2p treats the end of a stream, and reports the traffic.
 //!
 //! The AutoNAT client of libp2p 0.16 repeats a failed read at once. A peer that opens a stream and
 //! closes it would thus block a thread of the runtime, and a few streams would stop the process.
+//!
+//! Hole punching drops its stream after the last message, and yamux then resets it. Kubo discards what it has not read
+//! by then, and does not dial. After such a one-sided attempt, the routers also block the further ones.
 
 use std::{
     io,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
@@ -21,21 +24,36 @@ use super::traffic::TrafficCounter;
 const DELAY: Duration = Duration::from_secs(1);
 
 /// Connection whose streams are [`PacedStream`]s.
-pub(super) struct PacedMuxer(pub(super) StreamMuxerBox, pub(super) Arc<TrafficCounter>);
+pub(super) struct PacedMuxer {
+    pub(super) inner: StreamMuxerBox,
+    pub(super) traffic: Arc<TrafficCounter>,
+    pub(super) is_relayed: bool,
+}
 
 pub(super) struct PacedStream {
     inner: SubstreamBox,
     traffic: Arc<TrafficCounter>,
     /// Delay of the next read, after a read without data.
     delay: Option<Pin<Box<Sleep>>>,
+    is_relayed: bool,
+}
+
+impl Drop for PacedStream {
+    fn drop(&mut self) {
+        if self.is_relayed {
+            // yamux only queues the end, so one poll suffices.
+            let _ = Pin::new(&mut self.inner).poll_close(&mut Context::from_waker(Waker::noop()));
+        }
+    }
 }
 
 impl PacedMuxer {
     fn stream(&self, inner: SubstreamBox) -> PacedStream {
         PacedStream {
             inner,
-            traffic: self.1.clone(),
+            traffic: self.traffic.clone(),
             delay: None,
+            is_relayed: self.is_relayed,
         }
     }
 }
@@ -48,7 +66,7 @@ impl StreamMuxer for PacedMuxer {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<PacedStream>> {
-        let stream = Pin::new(&mut self.0).poll_inbound(cx);
+        let stream = Pin::new(&mut self.inner).poll_inbound(cx);
         stream.map_ok(|inner| self.stream(inner))
     }
 
@@ -56,16 +74,16 @@ impl StreamMuxer for PacedMuxer {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<PacedStream>> {
-        let stream = Pin::new(&mut self.0).poll_outbound(cx);
+        let stream = Pin::new(&mut self.inner).poll_outbound(cx);
         stream.map_ok(|inner| self.stream(inner))
     }
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_close(cx)
+        Pin::new(&mut self.inner).poll_close(cx)
     }
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<StreamMuxerEvent>> {
-        Pin::new(&mut self.0).poll(cx)
+        Pin::new(&mut self.inner).poll(cx)
     }
 }
 
@@ -103,5 +121,52 @@ impl AsyncWrite for PacedStream {
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.inner).poll_close(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{AsyncReadExt, AsyncWriteExt, future::poll_fn};
+    use libp2p::{
+        core::{muxing::StreamMuxerExt, upgrade::OutboundConnectionUpgrade},
+        yamux,
+    };
+    use tokio_util::compat::TokioAsyncReadCompatExt;
+
+    use super::*;
+
+    const HEADER_BYTES: usize = 12;
+    const FIN: u8 = 4;
+    const RST: u8 = 8;
+
+    /// Returns the flag with which a dropped stream ends on the wire.
+    async fn end_of_dropped_stream(is_relayed: bool) -> u8 {
+        let (near, far) = tokio::io::duplex(4096);
+        let muxer = yamux::Config::default().upgrade_outbound(near.compat(), "/yamux/1.0.0");
+        let mut muxer = PacedMuxer {
+            inner: StreamMuxerBox::new(muxer.await.unwrap()),
+            traffic: Arc::default(),
+            is_relayed,
+        };
+        let mut stream = poll_fn(|cx| muxer.poll_outbound_unpin(cx)).await.unwrap();
+        stream.write_all(b"sync").await.unwrap();
+        drop(stream);
+        tokio::spawn(async move { poll_fn(|cx| muxer.poll_unpin(cx)).await });
+        let (mut far, mut header) = (far.compat(), [0; HEADER_BYTES]);
+        while header[3] & (FIN | RST) == 0 {
+            far.read_exact(&mut header).await.unwrap();
+            // Only a frame of the type 0 has a body.
+            if header[1] == 0 {
+                let mut body = vec![0; header[11].into()];
+                far.read_exact(&mut body).await.unwrap();
+            }
+        }
+        header[3]
+    }
+
+    #[tokio::test]
+    async fn dropped_stream_of_a_relayed_connection_is_not_reset() {
+        assert_eq!(end_of_dropped_stream(true).await, FIN);
+        assert_eq!(end_of_dropped_stream(false).await, RST);
     }
 }

@@ -60,12 +60,14 @@ pub(super) fn build(
         resolver: env.connect.clone(),
     };
     let quic = quic.map_or_else(OptionalTransport::none, OptionalTransport::some);
-    let all = quic.or_transport(streams).map(move |either, _| {
-        let (peer, muxer) = either.into_inner();
-        (
-            peer,
-            StreamMuxerBox::new(PacedMuxer(muxer, traffic.clone())),
-        )
+    let all = quic.or_transport(streams).map(move |either, endpoint| {
+        let (peer, inner) = either.into_inner();
+        let muxer = PacedMuxer {
+            inner,
+            traffic: traffic.clone(),
+            is_relayed: endpoint.is_relayed(),
+        };
+        (peer, StreamMuxerBox::new(muxer))
     });
     Ok((
         TransportTimeout::new(all, CONNECT_TIMEOUT).boxed(),
