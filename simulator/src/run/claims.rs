@@ -5,7 +5,10 @@ use std::{
     time::Duration,
 };
 
-use ipfs_cluster_protocol::{id::Cid, pin::Pin};
+use ipfs_cluster_protocol::{
+    id::Cid,
+    pin::{Pin, Replication},
+};
 
 use super::{Run, micros, violated};
 use crate::{
@@ -145,7 +148,11 @@ impl Run {
         let numbers = self.workload.numbers();
         let kind = |cid: &Cid| numbers.get(cid).copied().and_then(Shared::of);
         let mut updates = state.view.pending_updates.iter();
-        if let Some(to) = updates.find(|to| kind(to) != Some(Shared::Missing)) {
+        let lacks_peers = |to: &Cid| {
+            let needed = state.pins.get(to).map(|pin| pin.spec.replication);
+            matches!(needed, Some(Replication::Factor { min, .. }) if min as usize > self.active_peers.len())
+        };
+        if let Some(to) = updates.find(|to| kind(to) != Some(Shared::Missing) && !lacks_peers(to)) {
             let message = format!("the update to {to} still keeps the old content");
             return Err(violated("updates-finished", message));
         }
