@@ -4,7 +4,7 @@ use std::{
     fmt, io,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -14,9 +14,13 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, header};
 use http_body_util::BodyExt;
-use ipfs_cluster_protocol::api::{
-    frames::{FRAMES, FULL_DUPLEX, STREAM_HEADER},
-    tenant::TENANT_HEADER,
+use ipfs_cluster_protocol::{
+    api::{
+        frames::{FRAMES, FULL_DUPLEX, STREAM_HEADER},
+        tenant::TENANT_HEADER,
+        trash::REMOVAL_HEADER,
+    },
+    trash::RemovalId,
 };
 use ipfs_cluster_runtime::{
     env::{Addr, Connect},
@@ -90,7 +94,12 @@ impl fmt::Debug for Options {
 
 /// Client for the API of a cluster. Sends requests to the first reachable target. Cheap to clone.
 #[derive(Clone)]
-pub struct Client(Arc<Inner>, Option<Arc<str>>, Option<Arc<str>>);
+pub struct Client(
+    Arc<Inner>,
+    Option<Arc<str>>,
+    Option<Arc<str>>,
+    Option<RemovalId>,
+);
 
 struct Inner {
     connector: Arc<dyn Connector>,
@@ -100,7 +109,6 @@ struct Inner {
     options: Options,
     /// Highest log index in a response to a write or a linearizable read.
     index: AtomicU64,
-    has_written: AtomicBool,
 }
 
 impl fmt::Debug for Client {
@@ -151,8 +159,8 @@ impl Client {
                 reached: AtomicUsize::new(0),
                 options,
                 index: AtomicU64::new(0),
-                has_written: AtomicBool::new(false),
             }),
+            None,
             None,
             None,
         ))
@@ -162,7 +170,12 @@ impl Client {
     /// `admin`. Peers without tenants ignore it, so check it with [`Client::tenant`].
     #[must_use]
     pub fn acting_as(&self, tenant: Option<&str>) -> Self {
-        Self(self.0.clone(), tenant.map(Arc::from), self.2.clone())
+        Self(
+            self.0.clone(),
+            tenant.map(Arc::from),
+            self.2.clone(),
+            self.3,
+        )
     }
 
     /// Returns a client that adds parameters to the query of each pin, unpin and upload. Older peers ignore them.
@@ -170,7 +183,13 @@ impl Client {
     #[must_use]
     pub fn pinning_with(&self, parameters: &ipfs_cluster_protocol::api::query::Query) -> Self {
         let text = Some(parameters.to_string()).filter(|text| !text.is_empty());
-        Self(self.0.clone(), self.1.clone(), text.map(Arc::from))
+        Self(self.0.clone(), self.1.clone(), text.map(Arc::from), self.3)
+    }
+
+    /// Returns a client whose removals can be selected in the trash with the parameter `removal`.
+    #[must_use]
+    pub fn removing_as(&self, id: RemovalId) -> Self {
+        Self(self.0.clone(), self.1.clone(), self.2.clone(), Some(id))
     }
 
     /// Returns the highest log index of this client's writes. A read with this `min-index` includes
@@ -178,13 +197,6 @@ impl Client {
     #[must_use]
     pub fn last_index(&self) -> u64 {
         self.0.index.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether a peer has acknowledged a write of this client.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_written(&self) -> bool {
-        self.0.has_written.load(Ordering::Relaxed)
     }
 
     /// Returns all servers with their indexes, starting with the one that responded last.
@@ -349,7 +361,6 @@ impl Client {
         body: Body,
     ) -> Result<(&Server, Response<ResponseBody>), Error> {
         self.log_text(&format!("{method} {path}"));
-        let is_write = !method.is_safe() && !path.contains("dry-run=true");
         let mut request = self.request(method, path, content_type, body)?;
         let mut failed = Vec::new();
         for (index, server) in self.servers() {
@@ -357,10 +368,6 @@ impl Client {
                 Ok(response) => {
                     self.0.reached.store(index, Ordering::Relaxed);
                     self.record_index(&response);
-                    self.0.has_written.fetch_or(
-                        is_write && response.status().is_success(),
-                        Ordering::Relaxed,
-                    );
                     self.log_text(&response.status().to_string());
                     return Ok((server, response));
                 }
@@ -382,6 +389,7 @@ impl Client {
         content_type: Option<&str>,
         body: Body,
     ) -> Result<Request<Body>, Error> {
+        let removal = self.3.filter(|_| !method.is_safe());
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -390,6 +398,9 @@ impl Client {
             .header(STREAM_HEADER, FRAMES);
         if let Some(kind) = content_type {
             request = request.header(header::CONTENT_TYPE, kind);
+        }
+        if let Some(id) = removal {
+            request = request.header(REMOVAL_HEADER, id.to_string());
         }
         if let Some(tenant) = &self.1 {
             request = request.header(TENANT_HEADER, &**tenant);

@@ -36,7 +36,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{Text, units::counted},
+    output::{self, Text, units::counted},
 };
 
 /// Ends of the default names of the parts of a backup.
@@ -218,6 +218,12 @@ impl CommandContext {
         if let Some(path) = files.iter().find(is_repeated) {
             let cause = format!("two parts of the backup would go to {}", path.display());
             return Err(CommandError::local("writing the backup", cause));
+        }
+        if files.contains(&"-".into()) && output::is_closed() {
+            return Err(CommandError::local(
+                "writing the backup",
+                "standard output is closed",
+            ));
         }
         let (mut records, chunks) = match self.client.full_backup().await {
             Err(error) if is_older_peer(&error) => return self.backup_of_older_peer(&args).await,

@@ -237,10 +237,11 @@ impl CommandContext {
             let save = format!("save the key: `ipfs-cluster-ctl key export {key}`");
             return Err(error.with_hint(format!("{save}, then add --force")));
         }
-        self.print(self.client.remove_key(&key).await)?;
-        self.print_undo(ipfs_cluster_protocol::trash::Removal::Key, None)
-            .await;
-        Ok(())
+        let removal = self.client.remove_key(&key);
+        self.print(
+            self.removing(ipfs_cluster_protocol::trash::Removal::Key, removal)
+                .await,
+        )
     }
 }
 

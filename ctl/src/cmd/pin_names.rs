@@ -70,6 +70,10 @@ fn unique(
         Err(error) if error.is_unsupported() => Ok(None),
         Err(error) if matches!(error.status(), 401 | 500..) => Err(error.into()),
         // As in Go IPFS Cluster, an invalid CID is a local error.
+        Err(error) if error.status() == 0 && !matches!(error, Error::Decode(_)) => {
+            let text = printable(&format!("\"{name}\": {error}"));
+            Err(CommandError::local("searching for a name", text).with_next_step(error.hint()))
+        }
         Err(error) => Err(CommandError::local(
             "parsing cid",
             printable(&format!(

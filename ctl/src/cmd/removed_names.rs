@@ -15,6 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use indicatif::ProgressBar;
 use ipfs_cluster_ctl::client::{BulkMode, Client, Error};
 use ipfs_cluster_protocol::{
     api::{edit::PinChanges, input::decode_file, pin::PinOptions},
@@ -114,9 +115,10 @@ impl CommandContext {
         })
     }
 
-    /// Returns an empty list for the unpins of this command.
-    pub(super) fn name_undo(&self) -> NameUndo {
+    /// Returns an empty list for the unpins of this command. With a bar, its undo appears above it before the first name goes.
+    pub(super) fn name_undo(&self, bar: Option<ProgressBar>) -> NameUndo {
         NameUndo {
+            bar,
             client: self.client.clone(),
             program: self.program.clone(),
             list: Mutex::default(),
@@ -126,6 +128,7 @@ impl CommandContext {
 
 /// Names that a command removes. Prints their undo when it is dropped, so also after an error or an interruption.
 pub(super) struct NameUndo {
+    bar: Option<ProgressBar>,
     client: Client,
     program: String,
     list: Mutex<List>,
@@ -176,7 +179,7 @@ impl NameUndo {
                 .cloned(),
         );
         if !new.is_empty()
-            && let Ok((_, file)) = list.file.get_or_insert_with(create_list)
+            && let Ok((_, file)) = list.file.get_or_insert_with(|| self.start_list())
         {
             let lines = String::from_iter(to_lines(&new).map(|line| line + "\n"));
             if let Err(error) = file
@@ -188,6 +191,14 @@ impl NameUndo {
         }
         new
     }
+
+    fn start_list(&self) -> io::Result<(PathBuf, File)> {
+        let (path, file) = create_list()?;
+        if let Some(bar) = &self.bar {
+            bar.suspend(|| print_undo(&self.program, "names", &path));
+        }
+        Ok((path, file))
+    }
 }
 
 impl Drop for NameUndo {
@@ -196,12 +207,8 @@ impl Drop for NameUndo {
         let (program, names) = (&self.program, counted(count_names(&list.names), "name"));
         match list.file.as_ref().filter(|_| !list.names.is_empty()) {
             None => {}
-            Some(Ok((path, _))) => {
-                let path = quoted(&path.to_string_lossy());
-                eprintln!(
-                    "undo for {names} of pins that stay: {program} trash restore --names {path}"
-                );
-            }
+            Some(Ok(_)) if self.bar.is_some() => {}
+            Some(Ok((path, _))) => print_undo(program, &names, path),
             Some(Err(error)) => {
                 eprintln!(
                     "warning: the list for the undo was not written: {error}; set XDG_CACHE_HOME"
@@ -213,6 +220,11 @@ impl Drop for NameUndo {
             }
         }
     }
+}
+
+fn print_undo(program: &str, names: &str, list: &Path) {
+    let path = quoted(&list.to_string_lossy());
+    eprintln!("undo for {names} of pins that stay: {program} trash restore --names {path}");
 }
 
 fn to_lines(names: &BTreeSet<RemovedName>) -> impl Iterator<Item = String> {

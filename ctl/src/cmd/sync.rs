@@ -400,17 +400,9 @@ impl CommandContext {
             targets: Vec::from_iter(report.plan.remove.iter().map(|pin| pin.cid.to_string())),
             source: None,
         };
-        let start = tokio::select! {
-            biased;
-            Ok(()) = tokio::signal::ctrl_c() => return Ok(false),
-            start = self.start_of_removals() => start,
-        };
-        let removed = self.send_changes(&job(BulkAction::Unpin), removed).await;
-        let complete = removed.as_ref().ok().and_then(Option::as_ref);
-        let is_printed = self
-            .print_undo_of_many(Removal::Prune, start, complete)
-            .await;
-        Ok(removed?.map(|sent| report.set_result(sent)).is_some() && is_printed)
+        let job = job(BulkAction::Unpin);
+        let removed = self.send_changes_as(Removal::Prune, &job, removed).await?;
+        Ok(removed.map(|sent| report.set_result(sent)).is_some())
     }
 
     /// Returns the pins that other owners would keep after an unpin.

@@ -169,9 +169,6 @@ impl CommandContext {
             }
             Some(TenantArgs::Rm { name, purge, yes }) => {
                 self.remove_tenant(&name, purge, yes).await?;
-                if purge {
-                    self.print_undo(Removal::Tenant, None).await;
-                }
             }
         }
         Ok(ExitReason::Success)
@@ -187,7 +184,14 @@ impl CommandContext {
         if purge && !is_confirmed {
             confirm_purge(&own.tenant().await?)?;
         }
-        self.client.remove_tenant(name, purge).await?;
+        let (undo, removal) = (
+            self.undo(Removal::Tenant),
+            self.client.remove_tenant(name, purge),
+        );
+        match purge {
+            true => undo.send(removal).await?,
+            false => removal.await?,
+        };
         let bar = progress_bar("{spinner} {human_pos} pins left {elapsed}");
         loop {
             match own.tenant().await {
@@ -200,6 +204,9 @@ impl CommandContext {
             tokio::time::sleep(REMOVAL_INTERVAL).await;
         }
         bar.finish_and_clear();
+        if purge {
+            undo.finish(None).await;
+        }
         Ok(())
     }
 

@@ -81,7 +81,10 @@ impl CommandContext {
                     Some(host) => self.client.create_site_token(&host, &request).await,
                     None => self.client.create_token(&request).await,
                 }?;
-                self.encoding.print(&created)?;
+                if let Err(error) = self.encoding.print(&created) {
+                    self.revoke_lost_token(&request.name).await;
+                    return Err(error);
+                }
                 if let Some(end) = created
                     .info
                     .expires_at
@@ -110,6 +113,18 @@ impl CommandContext {
             }
         }
         Ok(ExitReason::Success)
+    }
+
+    /// Frees the name of a token that nobody has seen.
+    async fn revoke_lost_token(&self, name: &str) {
+        let state = match self.client.revoke_token(name).await {
+            Ok(_) => "is revoked",
+            Err(_) => "exists; remove it with `ipfs-cluster-ctl token revoke`",
+        };
+        eprintln!(
+            "note: the token {} was not printed, and {state}",
+            printable(name)
+        );
     }
 }
 

@@ -11,7 +11,7 @@ use ipfs_cluster_protocol::{
         trash::{TrashEntry, TrashReport},
     },
     id::PeerId,
-    trash::Removal,
+    trash::{Removal, RemovalId},
     units::{format_count, format_size},
 };
 
@@ -93,6 +93,9 @@ pub(crate) struct RowFlags {
     /// Select pins that were removed for this cause
     #[arg(long, value_parser = Removal::NAMES.to_vec())]
     reason: Option<String>,
+    /// Select the pins that one command has removed, with the ID that it has printed
+    #[arg(long, value_name = "ID")]
+    removal: Option<RemovalId>,
 }
 
 pub(super) fn name_of(reason: Removal) -> String {
@@ -169,8 +172,13 @@ impl Text for TrashReport {
                 .iter()
                 .map(|cid| format!("not found yet: {cid}\n")),
         );
+        // Several owners or removals can have the same CID.
+        let content = match self.stored + self.missing {
+            cids if cids == self.rows || cids == 0 => "content".to_owned(),
+            cids => format!("their content has {}", counted(cids, "CID")),
+        };
         format!(
-            "{lines}{rows} restored, {failed} failed; content: {stored} stored, {missing} not found yet\n"
+            "{lines}{rows} restored, {failed} failed; {content}: {stored} stored, {missing} not found yet\n"
         )
     }
 }
@@ -294,6 +302,7 @@ impl CommandContext {
         conditions.add_to(&mut query);
         for (key, text) in [
             ("reason", rows.reason),
+            ("removal", rows.removal.map(|id| id.to_string())),
             ("since", rows.since),
             ("until", rows.until),
         ] {

@@ -1,19 +1,22 @@
 //! Tells how to bring back the pins that a command has moved to the trash.
+//!
+//! Each command has its own [`RemovalId`]. So its undo is known without a response, and restores no other removal.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Instant,
+    hash::{BuildHasher, RandomState},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
 };
 
 use futures::TryStreamExt;
-use ipfs_cluster_ctl::client::{Client, Error};
+use indicatif::ProgressBar;
+use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{query::Query, time::Time},
     id::Cid,
     time::{Timestamp, millis},
-    trash::Removal,
+    trash::{Removal, RemovalId},
 };
-
+use ipfs_cluster_runtime::stderr;
 use tokio::signal::{
     ctrl_c,
     unix::{SignalKind, signal},
@@ -21,29 +24,45 @@ use tokio::signal::{
 
 use super::{
     CommandContext,
-    bulk::BulkReport,
-    folder::FolderArgs,
-    name::KeyArgs,
-    pin::PinArgs,
-    site::SiteArgs,
-    tenant::TenantArgs,
     trash::{QUOTA_NOTE, name_of},
 };
-use crate::{
-    args::{Command, Global},
-    exit::{CommandError, ExitReason},
-    output::table::printable,
-};
+use crate::{args::Global, exit::CommandError, output::table::printable};
 
 /// Tolerated difference between the clocks of the peers, in milliseconds.
 const CLOCK_OFFSET_MS: u64 = 10_000;
-/// Time for which a peer may continue the removals of a command that has ended, in milliseconds.
-const LATE_REMOVAL_MS: u64 = 60_000;
+/// Time before a command from which the trash is searched for its ID, in milliseconds.
+const SEARCH_MARGIN_MS: u64 = 60_000;
 const NO_TRASH_WARNING: &str =
     "warning: this removal has no undo, because a peer is older than version 0.5.0";
 
-/// Time of the cluster before many removals, and when ctl asked for it. `None` if they do not go to the trash.
-pub(super) type RemovalStart = Result<Option<(Timestamp, Instant)>, Error>;
+pub(super) fn new_removal_id() -> RemovalId {
+    RandomState::new().hash_one(0).into()
+}
+
+/// Returns the flag, the placeholder, the value and the variable of each secret.
+fn secrets(global: &Global) -> [(&'static str, &'static str, &String, &'static str); 3] {
+    [
+        ("--token", "TOKEN", &global.token, "IPFS_CLUSTER_TOKEN"),
+        (
+            "--basic-auth",
+            "USER:PASSWORD",
+            &global.basic_auth,
+            "CLUSTER_CREDENTIALS",
+        ),
+        (
+            "--secret",
+            "SECRET",
+            &global.secret,
+            super::connect::SECRET_VARIABLE,
+        ),
+    ]
+}
+
+/// Returns the placeholder that a user has copied from an undo.
+pub(super) fn copied_placeholder(global: &Global) -> Option<&'static str> {
+    let mut secrets = secrets(global).into_iter();
+    secrets.find_map(|(_, placeholder, value, _)| (placeholder == value).then_some(placeholder))
+}
 
 /// Returns the start of a command for the same peer and owner, with placeholders for secrets.
 pub(super) fn program(global: &Global) -> String {
@@ -60,21 +79,9 @@ pub(super) fn program(global: &Global) -> String {
     ] {
         program.extend(is_set.then_some(flag));
     }
-    for (flag, value, variable) in [
-        (" --token TOKEN", &global.token, "IPFS_CLUSTER_TOKEN"),
-        (
-            " --basic-auth USER:PASSWORD",
-            &global.basic_auth,
-            "CLUSTER_CREDENTIALS",
-        ),
-        (
-            " --secret SECRET",
-            &global.secret,
-            super::connect::SECRET_VARIABLE,
-        ),
-    ] {
+    for (flag, placeholder, value, variable) in secrets(global) {
         let is_flag = !value.is_empty() && std::env::var(variable).ok().as_ref() != Some(value);
-        program.extend(is_flag.then_some(flag));
+        program.extend(is_flag.then(|| format!(" {flag} {placeholder}")));
     }
     program.extend(
         global
@@ -90,32 +97,6 @@ pub(super) fn quoted(text: &str) -> String {
     format!("'{}'", printable(text).replace('\'', r"'\''"))
 }
 
-/// Returns whether a command moves pins to the trash with one request.
-fn is_single_removal(command: &Command) -> bool {
-    match command {
-        Command::Pin {
-            command: Some(pin @ PinArgs::Rm { .. }),
-        } => !pin.is_bulk(),
-        Command::Folder { command } => matches!(
-            command,
-            Some(FolderArgs::Rm { .. } | FolderArgs::Set { .. })
-        ),
-        Command::Site { command } => matches!(
-            command,
-            Some(
-                SiteArgs::Rm { unpin: true, .. }
-                    | SiteArgs::Rm {
-                        preview: Some(_),
-                        ..
-                    }
-            )
-        ),
-        Command::Key { command } => matches!(command, Some(KeyArgs::Rm { .. })),
-        Command::Tenant { command } => matches!(command, Some(TenantArgs::Rm { purge: true, .. })),
-        _ => false,
-    }
-}
-
 /// Waits for Ctrl-C, or for the signal with which `timeout` and service managers would end a command without its undo.
 pub(super) async fn removal_interrupted() -> std::io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
@@ -125,189 +106,212 @@ pub(super) async fn removal_interrupted() -> std::io::Result<()> {
     }
 }
 
-/// Undo for a command that stops before it has printed one. It needs no request, because the peer may have failed.
-#[derive(Debug, Clone, Default)]
-pub(super) struct FallbackUndo(Arc<Mutex<Option<Fallback>>>);
-
-#[derive(Debug)]
-struct Fallback {
-    text: String,
-    client: Client,
-    /// Whether the peer was reachable at the start of concurrent requests.
-    was_reachable: bool,
+/// Returns whether a request with this error has had no effect.
+fn is_refusal(error: &Error) -> bool {
+    !matches!(
+        error,
+        Error::Http { .. } | Error::Timeout(_) | Error::Decode(_) | Error::Api { code: 500.., .. }
+    )
 }
 
-impl FallbackUndo {
-    fn replace(&self, fallback: Option<Fallback>) -> Option<Fallback> {
-        let mut present = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(&mut present, fallback)
-    }
+/// Returns whether the leader removes a part of the pins by itself. These rows have no ID.
+fn is_continued(reason: Removal) -> bool {
+    matches!(reason, Removal::Keep | Removal::Tenant)
+}
 
-    /// Prints the undo if a command with this result may have removed pins.
-    pub(super) fn print(&self, result: &Result<ExitReason, CommandError>) {
-        let Some(fallback) = self.replace(None) else {
-            return;
-        };
-        let is_unknown = match result {
-            Ok(ExitReason::Cancelled) => true,
-            Ok(_) => return,
-            Err(CommandError::Request(Error::Connect { .. })) => fallback.was_reachable,
-            Err(CommandError::Request(error)) => matches!(
-                error,
-                Error::Http { .. }
-                    | Error::Timeout(_)
-                    | Error::Decode(_)
-                    | Error::Api { code: 500.., .. }
-            ),
-            Err(_) => false,
-        };
-        if is_unknown || fallback.client.has_written() {
-            eprintln!("{}", fallback.text);
-        }
-    }
+/// Removal in progress. Prints its undo when it is dropped with an unknown result, so also after an interruption.
+pub(super) struct Undo<'a> {
+    context: &'a CommandContext,
+    reason: Removal,
+    /// Number of the requests that may have removed pins.
+    requests: AtomicUsize,
+    is_confirmed: AtomicBool,
+    is_printed: AtomicBool,
 }
 
 impl CommandContext {
-    /// Stands for an undo if it is unknown what went to the trash.
-    fn trash_hint(&self) -> String {
-        format!(
-            "note: `{} trash ls` shows whether pins were removed and can be restored",
-            self.program
-        )
-    }
-
-    fn set_fallback(&self, text: String, was_reachable: bool) {
-        let client = self.client.clone();
-        self.fallback_undo.replace(Some(Fallback {
-            text,
-            client,
-            was_reachable,
-        }));
-    }
-
-    /// Prepares the undo of a command that removes pins with one request.
-    pub(super) fn prepare_undo(&self, command: &Command) {
-        if is_single_removal(command) {
-            self.set_fallback(self.trash_hint(), false);
+    pub(super) fn undo(&self, reason: Removal) -> Undo<'_> {
+        Undo {
+            context: self,
+            reason,
+            requests: AtomicUsize::new(0),
+            is_confirmed: AtomicBool::new(false),
+            is_printed: AtomicBool::new(false),
         }
     }
 
-    pub(super) async fn start_of_removals(&self) -> RemovalStart {
-        let asked_at = Instant::now();
-        let info = self.client.trash_info().await?.filter(|info| info.enabled);
-        Ok(info.map(|info| (info.now.timestamp().unwrap_or_default(), asked_at)))
-    }
-
-    /// Tells how to undo many removals, which have a report if they were complete. Returns `false` after an interruption.
-    pub(super) async fn print_undo_of_many(
+    /// Awaits a request that moves pins to the trash, and prints its undo.
+    pub(super) async fn removing<T>(
         &self,
         reason: Removal,
-        start: RemovalStart,
-        report: Option<&BulkReport>,
-    ) -> bool {
-        let text = match start {
-            Ok(Some((start, asked_at))) => {
-                // Both times are rounded down.
-                let margin = report.map_or(LATE_REMOVAL_MS, |_| 2);
-                let end = start.plus_ms(millis(asked_at.elapsed()) + margin);
-                let ([since, until], cause) = ([start, end].map(Time::from), name_of(reason));
-                let others = report.map_or(" along with any removed in the next minute", |_| "");
-                format!(
-                    "pins may have gone to the trash; to bring them back within 7 days{others}, versions as ordinary pins: {} trash restore --reason {cause} --since {since} --until {until}",
-                    self.program
-                )
-            }
-            Ok(None) => NO_TRASH_WARNING.to_owned(),
-            Err(_) => self.trash_hint(),
-        };
-        self.set_fallback(text, start.is_ok());
-        // A line with an error of the server has an unknown result, and so may one that the report does not list.
-        let may_have_removed = |report: &BulkReport| {
-            let refused = report.sum.failed.iter().filter(|line| line.code < 500);
-            report.sum.applied > 0 || report.failures > refused.count() as u64
-        };
-        if !report.is_some_and(may_have_removed) {
-            return true;
-        }
-        tokio::select! {
-            () = self.print_undo(reason, None) => true,
-            Ok(()) = removal_interrupted() => false,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let undo = self.undo(reason);
+        let response = undo.send(request).await?;
+        undo.finish(None).await;
+        Ok(response)
+    }
+}
+
+impl Undo<'_> {
+    /// Prints the undo before the first request, so that `kill -9` cannot prevent it.
+    pub(super) async fn announce(&self, bar: &ProgressBar) -> Result<(), CommandError> {
+        let info = self.context.client.trash_info().await?;
+        bar.suspend(|| match info.is_some_and(|info| info.enabled) {
+            true => self.print("undo", &self.own_rows()),
+            false => self.warn(),
+        });
+        match stderr::has_failed() {
+            true => Err(CommandError::local(
+                "printing the undo",
+                "standard error has failed",
+            )),
+            false => Ok(()),
         }
     }
 
-    /// Tells how to undo the removal of a CID, or else the removals of one kind since the start of this command.
-    pub(super) async fn print_undo(&self, reason: Removal, cid: Option<Cid>) {
-        self.print_undo_from_trash(reason, cid).await;
-        self.fallback_undo.replace(None);
+    /// Awaits a request that removes pins.
+    pub(super) fn send<T>(
+        &self,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> impl Future<Output = Result<T, Error>> {
+        // The future would otherwise have room for two requests.
+        let request = Box::pin(request);
+        async {
+            self.requests.fetch_add(1, Relaxed);
+            request.await.inspect_err(|error| {
+                self.requests.fetch_sub(is_refusal(error).into(), Relaxed);
+            })
+        }
     }
 
-    async fn print_undo_from_trash(&self, reason: Removal, cid: Option<Cid>) {
-        let (now, has_quota) = match self.client.trash_info().await {
-            Ok(Some(info)) if info.enabled => (info.now, info.has_quota),
-            Ok(_) => return eprintln!("{NO_TRASH_WARNING}"),
-            // The removal itself has succeeded.
-            Err(_) => {
-                let fallback = self.fallback_undo.replace(None);
-                return eprintln!(
-                    "{}",
-                    fallback.map_or_else(|| self.trash_hint(), |fallback| fallback.text)
-                );
-            }
+    /// Notes that no removal is left whose undo is missing.
+    pub(super) fn cancel(&self) {
+        self.requests.store(0, Relaxed);
+    }
+
+    /// Prints the undo of a removal that has succeeded, if the trash has its rows. A CID speeds up their search.
+    pub(super) async fn finish(self, cid: Option<Cid>) {
+        if self.report(cid).await {
+            self.cancel();
+        }
+    }
+
+    /// Like [`Self::finish`], if the result of further removals is unknown. Returns whether it has read the trash.
+    pub(super) async fn report(&self, cid: Option<Cid>) -> bool {
+        self.is_confirmed.store(true, Relaxed);
+        self.requests.fetch_add(1, Relaxed);
+        self.print_from_trash(cid).await.is_ok()
+    }
+
+    async fn print_from_trash(&self, cid: Option<Cid>) -> Result<(), Error> {
+        let client = &self.context.client;
+        let Some(info) = client.trash_info().await?.filter(|info| info.enabled) else {
+            self.warn();
+            return Ok(());
         };
-        // The leader continues the removal of a tenant, with its own clock.
-        let margin = match reason {
-            Removal::Tenant => CLOCK_OFFSET_MS,
-            _ => 1,
-        };
-        let (now, cause) = (now.timestamp().unwrap_or_default(), name_of(reason));
-        let since = (now.0).saturating_sub(millis(self.started_at.elapsed()) + margin);
-        let (since, mut until) = (Time::from(Timestamp(since)), now.plus_ms(margin));
-        let mut query = Query::parse(&format!("reason={cause}&since={since}"));
-        let rows = match cid {
-            Some(cid) => {
-                query.push("cids", cid);
-                cid.to_string()
-            }
-            None => format!("--reason {cause}"),
-        };
-        let is_unpin = matches!(reason, Removal::Unpin | Removal::Prune);
-        if !is_unpin {
+        let (rows, mut query) = self.selection(info.now.timestamp().unwrap_or_default());
+        if let Some(cid) = cid {
+            query.push("cids", cid);
+        }
+        if !self.is_unpin() {
             query.push("limit", 1);
         }
         let (mut is_empty, mut has_versions) = (true, false);
-        let read = async {
-            let mut found = self.client.trash(&query).await?;
-            while let Some(row) = found.try_next().await? {
-                is_empty = false;
-                // After a failover, another peer with another clock has made the row.
-                if cid.is_some() {
-                    until = until.max(row.removed_at.timestamp().unwrap_or_default());
-                }
-                let owner = &row.claim.owner;
-                if let Some(number) = owner.version.filter(|_| is_unpin) {
-                    let (kind, name) = (printable(&owner.kind), printable(&owner.id));
-                    eprintln!("deleted version {number} of {kind} {name}");
-                    has_versions = true;
-                }
+        let mut found = client.trash(&query).await?;
+        while let Some(row) = found.try_next().await? {
+            is_empty = false;
+            let owner = &row.claim.owner;
+            if let Some(number) = owner.version.filter(|_| self.is_unpin()) {
+                let (kind, name) = (printable(&owner.kind), printable(&owner.id));
+                eprintln!("deleted version {number} of {kind} {name}");
+                has_versions = true;
             }
-            Ok::<_, Error>(())
-        };
-        let is_read = read.await.is_ok();
-        if is_read && is_empty && (cid.is_none() || is_unpin) {
-            return;
         }
-        if has_quota {
+        if !is_empty && info.has_quota {
             eprintln!("{QUOTA_NOTE}");
         }
-        let undo = match is_unpin && is_read && !has_versions {
+        if has_versions || !is_empty && !self.is_printed.load(Relaxed) {
+            self.print(self.purpose(has_versions), &rows);
+        }
+        Ok(())
+    }
+
+    /// Returns the flags and the query that select the rows of the removal.
+    fn selection(&self, now: Timestamp) -> (String, Query) {
+        let elapsed = millis(self.context.started_at.elapsed());
+        let before = |margin| Time::from(Timestamp(now.0.saturating_sub(elapsed + margin)));
+        if !is_continued(self.reason) {
+            let (id, since) = (self.context.removal, before(SEARCH_MARGIN_MS));
+            return (
+                self.own_rows(),
+                Query::parse(&format!("removal={id}&since={since}")),
+            );
+        }
+        // The leader continues the removal of a tenant with its own clock.
+        let margin = match self.reason {
+            Removal::Tenant => CLOCK_OFFSET_MS,
+            _ => 1,
+        };
+        let (cause, since, until) = (
+            name_of(self.reason),
+            before(margin),
+            Time::from(now.plus_ms(margin)),
+        );
+        (
+            format!("--reason {cause} --since {since} --until {until}"),
+            Query::parse(&format!("reason={cause}&since={since}")),
+        )
+    }
+
+    fn own_rows(&self) -> String {
+        format!("--removal {}", self.context.removal)
+    }
+
+    fn is_unpin(&self) -> bool {
+        matches!(self.reason, Removal::Unpin | Removal::Prune)
+    }
+
+    fn purpose(&self, has_versions: bool) -> &'static str {
+        match self.is_unpin() && !has_versions {
             true => "undo",
             false => "to get the content back as an ordinary pin",
-        };
+        }
+    }
+
+    fn print(&self, purpose: &str, rows: &str) {
+        self.is_printed.store(true, Relaxed);
+        let program = &self.context.program;
+        eprintln!("{purpose} within 7 days: {program} trash restore {rows}");
+    }
+
+    fn warn(&self) {
+        if !self.is_printed.swap(true, Relaxed) {
+            eprintln!("{NO_TRASH_WARNING}");
+        }
+    }
+
+    fn point_to_trash(&self) {
+        let (program, cause) = (&self.context.program, name_of(self.reason));
         eprintln!(
-            "{undo} within 7 days: {} trash restore {rows} --since {since} --until {}",
-            self.program,
-            Time::from(until)
+            "note: `{program} trash ls --reason {cause}` shows what was removed and can be restored"
         );
+    }
+}
+
+impl Drop for Undo<'_> {
+    fn drop(&mut self) {
+        if self.requests.load(Relaxed) == 0 || self.is_printed.load(Relaxed) {
+            return;
+        }
+        if is_continued(self.reason) {
+            return self.point_to_trash();
+        }
+        let doubt = match self.is_confirmed.load(Relaxed) {
+            true => "",
+            false => "pins may have gone to the trash; ",
+        };
+        self.print(&format!("{doubt}{}", self.purpose(false)), &self.own_rows());
     }
 }
 

@@ -608,7 +608,7 @@ fn unpins_with_an_unknown_result_have_an_undo() {
         let run = server.run(&["pin", "rm", CID, OTHER]);
         assert!(run.out.contains("2 failed"), "{run:?}");
         assert_eq!(
-            run.err.contains("trash restore --reason unpin"),
+            run.err.contains("trash restore --removal"),
             has_undo,
             "{run:?}"
         );
@@ -616,7 +616,7 @@ fn unpins_with_an_unknown_result_have_an_undo() {
 }
 
 #[test]
-fn terminated_unpins_point_to_the_trash() {
+fn terminated_unpins_have_an_undo() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let host = listener.local_addr().unwrap().to_string();
     let mut ctl = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-ctl").unwrap());
@@ -637,9 +637,88 @@ fn terminated_unpins_point_to_the_trash() {
     let output = ctl.wait_with_output().unwrap();
     let printed = String::from_utf8_lossy(&output.stderr);
     assert!(
-        output.status.code() == Some(125) && printed.contains("trash ls"),
+        output.status.code() == Some(125) && printed.contains("trash restore --removal"),
         "{output:?}"
     );
+}
+
+#[test]
+fn unpins_of_a_list_wait_for_their_undo() {
+    let info = r#"{"enabled":true,"has_quota":false,"tenants":[],"rows":0,"bytes":0,"now":"2026-11-22T13:57:18Z"}"#;
+    let server = StubServer::start(vec![("GET /trash/info", OK, info.to_owned())]);
+    let list = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&list, CID).unwrap();
+    let unpin = format!("pin rm --from {}", list.path().display());
+    assert_eq!(server.run_in_shell(&format!("{unpin} 2>/dev/full")).code, 1);
+    assert!(
+        server
+            .requests()
+            .iter()
+            .all(|line| line.starts_with("GET "))
+    );
+    let run = server.run_in_shell(&unpin);
+    let first = run.err.lines().next().unwrap();
+    let (_, id) = first.split_once("trash restore --removal ").expect(first);
+    let header = format!("x-cluster-removal: {id}");
+    assert!(server.heads().last().unwrap().contains(&header));
+}
+
+#[test]
+fn lost_output_fails_the_command() {
+    let token = r#"{"name":"ci","scope":"pin","created_at":"2026-11-22T13:57:18Z","token":"t"}"#;
+    let server =
+        StubServer::start([routes(), vec![("POST /tokens", OK, token.to_owned())]].concat());
+    let backup = server.run_in_shell("backup - >&-");
+    assert!(
+        backup.code == 1 && backup.err.contains("output is closed"),
+        "{backup:?}"
+    );
+    assert!(
+        !server
+            .run_in_shell("backup - >/dev/null")
+            .err
+            .contains("output is closed")
+    );
+    assert_eq!(
+        server
+            .run_in_shell(&format!("pin rm {CID} 2>/dev/full"))
+            .code,
+        1
+    );
+    let created = server.run_in_shell("token create ci --scope pin >/dev/full");
+    assert!(
+        created.code == 1 && created.err.contains("was not printed"),
+        "{created:?}"
+    );
+    assert!(
+        server
+            .requests()
+            .last()
+            .unwrap()
+            .starts_with("DELETE /tokens/ci")
+    );
+}
+
+#[test]
+fn errors_name_a_stopped_peer_and_a_placeholder() {
+    let failed = run(
+        &[
+            "--host",
+            "/unix/no/peer",
+            "--token",
+            "TOKEN",
+            "status",
+            "photos",
+        ],
+        &[],
+    );
+    assert_eq!(failed.code, 1);
+    for text in [
+        "TOKEN is only a placeholder",
+        "error searching for a name: \"photos\": failed to connect",
+    ] {
+        assert!(failed.err.contains(text), "{failed:?}");
+    }
 }
 
 #[test]

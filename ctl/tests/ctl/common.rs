@@ -100,6 +100,17 @@ impl StubServer {
         let host = format!("/ip4/127.0.0.1/tcp/{}", self.port);
         run(&[&["--host", &host], args].concat(), &[])
     }
+
+    /// Runs a command with redirections against this server.
+    pub(crate) fn run_in_shell(&self, line: &str) -> CommandOutput {
+        let line = format!("exec \"$0\" --host 127.0.0.1:{} {line}", self.port);
+        let program = std::env::var("CARGO_BIN_EXE_ipfs-cluster-ctl").unwrap();
+        output_of(
+            Command::new("/bin/sh")
+                .env_clear()
+                .args(["-c", &line, &program]),
+        )
+    }
 }
 
 /// Runs the program with only these environment variables.
@@ -113,13 +124,18 @@ pub(crate) fn run_with_stdout(
     args: &[&str],
     vars: &[(&str, &str)],
 ) -> CommandOutput {
-    let output = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-ctl").unwrap())
-        .env_clear()
-        .envs(vars.iter().copied())
-        .args(args)
-        .stdout(stdout)
-        .output()
-        .unwrap();
+    let mut program = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-ctl").unwrap());
+    output_of(
+        program
+            .env_clear()
+            .envs(vars.iter().copied())
+            .args(args)
+            .stdout(stdout),
+    )
+}
+
+fn output_of(command: &mut Command) -> CommandOutput {
+    let output = command.output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     CommandOutput {
         code: output.status.code().unwrap_or(-1),

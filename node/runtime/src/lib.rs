@@ -20,6 +20,7 @@ pub mod saved_file;
 pub mod scratch;
 pub mod spans;
 pub mod stage;
-mod stderr;
+#[doc(hidden)]
+pub mod stderr;
 pub mod turns;
 pub mod worker;

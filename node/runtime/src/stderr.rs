@@ -2,12 +2,31 @@
 //!
 //! A program takes them with `#[macro_use] extern crate ipfs_cluster_runtime;`.
 
+use std::{
+    fmt,
+    io::{self, Write},
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+static HAS_FAILED: AtomicBool = AtomicBool::new(false);
+
+pub fn write(text: fmt::Arguments<'_>) {
+    let written = io::stderr().write_fmt(text);
+    if written.is_err_and(|error| error.kind() != io::ErrorKind::BrokenPipe) {
+        HAS_FAILED.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Returns whether a text was lost, unless the reader of a pipe has left.
+#[must_use]
+pub fn has_failed() -> bool {
+    HAS_FAILED.load(Ordering::Relaxed)
+}
+
 #[doc(hidden)]
 #[macro_export]
 macro_rules! eprint {
-    ($($text:tt)*) => {{
-        let _ = ::std::io::Write::write_fmt(&mut ::std::io::stderr(), format_args!($($text)*));
-    }};
+    ($($text:tt)*) => { $crate::stderr::write(format_args!($($text)*)) };
 }
 
 #[doc(hidden)]

@@ -174,10 +174,11 @@ impl Default for Cors {
 }
 
 /// Headers that listed pages may send, and may read.
-const LISTED_HEADERS: ([&str; 4], [&str; 6]) = (
+const LISTED_HEADERS: ([&str; 5], [&str; 6]) = (
     [
         "Authorization",
         "Content-Type",
+        "X-Cluster-Removal",
         "X-Cluster-Stream",
         "X-Cluster-Tenant",
     ],

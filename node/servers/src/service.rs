@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
 use ipfs_cluster_control::cluster::{Cluster, Limits};
 use ipfs_cluster_protocol::{
-    api::{query::Query, upload_link::LINK_PATH},
+    api::{query::Query, trash::REMOVAL_HEADER, upload_link::LINK_PATH},
     token::TokenScope,
 };
 use ipfs_cluster_runtime::{http::server::ClientName, metrics::Metrics};
@@ -221,11 +221,18 @@ impl ApiService {
             return (self.error_format)(&error);
         }
         let (head, body) = request.into_parts();
+        let removal = head.headers.get(REMOVAL_HEADER);
+        let removal = removal.map(|id| id.to_str().unwrap_or_default().parse());
+        let removal = match removal.transpose() {
+            Ok(removal) => removal,
+            Err(cause) => return (self.error_format)(&ApiError::bad_request(cause)),
+        };
         let mut request = ApiRequest {
             cluster: self
                 .cluster
                 .limited(&caller.limits)
-                .used_by(caller.name.as_deref()),
+                .used_by(caller.name.as_deref())
+                .removing_as(removal),
             metrics: self.metrics.clone(),
             users: self.users.clone(),
             user: caller.name,

@@ -3,7 +3,7 @@
 use ipfs_cluster_core::{
     id::{Cid, PeerId},
     time::{Timestamp, millis},
-    trash::{Removal, TrashRow},
+    trash::{Removal, RemovalId, TrashRow},
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,8 @@ use super::{
     time::{Time, parse_go_duration},
 };
 
+/// Header of a request with the [`RemovalId`] for the rows that it leaves.
+pub const REMOVAL_HEADER: &str = "x-cluster-removal";
 /// Maximum number of CIDs in each list of a [`TrashReport`].
 pub const LISTED_MAX: usize = 100;
 
@@ -53,6 +55,9 @@ pub struct TrashEntry {
     pub removed_by: String,
     /// Cause of the removal.
     pub reason: Removal,
+    /// Header `X-Cluster-Removal` of the request that removed the claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removal: Option<String>,
 }
 
 /// Progress of a change of the trash. The last line has the result.
@@ -95,6 +100,8 @@ pub struct TrashSelection {
     pub until: Option<Timestamp>,
     /// Cause of the removal.
     pub reason: Option<Removal>,
+    /// ID that the client gave to the removal.
+    pub removal: Option<RemovalId>,
 }
 
 impl TrashSelection {
@@ -121,6 +128,7 @@ impl TrashSelection {
                 _ if value.is_empty() => return Err(invalid("empty value")),
                 "since" => selection.since = Some(time()?),
                 "until" => selection.until = Some(time()?),
+                "removal" => selection.removal = Some(value.parse().map_err(invalid)?),
                 "reason" => {
                     selection.reason = Some(
                         serde_json::from_value(value.into())
@@ -153,6 +161,7 @@ impl TrashSelection {
         self.since.is_none_or(|since| since <= at)
             && self.until.is_none_or(|until| at <= until)
             && self.reason.is_none_or(|reason| reason == row.cause())
+            && self.removal.is_none_or(|id| Some(id) == row.remover.id)
             && spec.names().any(|name| self.conditions.matches_name(name))
             && self.conditions.matches_metadata(&spec.metadata)
     }

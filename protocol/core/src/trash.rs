@@ -2,7 +2,7 @@
 //!
 //! The operator and each tenant have their own rows. A row pins nothing, and counts for no quota.
 
-use std::num::NonZeroU64;
+use std::{fmt, num::NonZeroU64, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
@@ -109,6 +109,33 @@ impl Removal {
     }
 }
 
+/// Number that a client gives to its removals, so that their undo selects no others. The text form has 16 hex digits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RemovalId(u64);
+
+impl From<u64> for RemovalId {
+    fn from(number: u64) -> Self {
+        Self(number)
+    }
+}
+
+impl fmt::Display for RemovalId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl FromStr for RemovalId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let bytes = hex::FromHex::from_hex(text);
+        let bytes = bytes.map_err(|_| "the ID of a removal has 16 hex digits")?;
+        Ok(Self(u64::from_be_bytes(bytes)))
+    }
+}
+
 /// Sender and time of a removal.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -119,6 +146,9 @@ pub struct Remover {
     /// Time by the clocks of the members. One wrong clock can have moved the log time for good.
     #[serde(rename = "t")]
     pub at: Timestamp,
+    /// Absent if the client has sent none, and for the cluster itself.
+    #[serde(rename = "i", default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<RemovalId>,
     /// Whether an unpin ends no version of a website. Never set in a row.
     #[serde(rename = "k", default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_versions: bool,

@@ -20,6 +20,7 @@ use crate::{
     get,
     owners::{assert_prints, run},
     run_test,
+    trash::undo_in,
 };
 
 #[test]
@@ -155,19 +156,17 @@ fn names_have_an_undo_after_a_lost_response_and_with_a_closed_stderr() {
         }
         let output = unpin(&relay, "a b c").output().unwrap();
         let printed = String::from_utf8(output.stderr).unwrap();
-        let undo = printed
-            .split("' trash restore ")
-            .nth(1)
-            .expect(&printed)
-            .lines()
-            .next()
-            .unwrap();
-        assert_prints(peer, 0, &format!("trash restore {undo}"), &["1 restored"]);
+        assert_prints(peer, 0, &undo_in(&printed), &["1 restored"]);
         let cid = add(peer, "name=single", b"other").await;
         let stderr =
             |host, names| String::from_utf8(unpin(host, names).output().unwrap().stderr).unwrap();
-        assert!(stderr(&relay, &cid).contains("trash ls` shows whether"));
-        assert_prints(peer, 0, "trash ls", &["single"]);
+        let printed = stderr(&relay, &cid);
+        assert!(printed.contains("may have gone"), "{printed}");
+        // The undo spares a deliberate removal right after the failure.
+        add(peer, "name=deliberate", b"unwanted").await;
+        run(peer, 0, "pin rm deliberate");
+        assert_prints(peer, 0, &undo_in(&printed), &["1 restored"]);
+        assert_prints(peer, 0, "pin ls", &["single"]);
         let (no_peer, two) = (
             format!("/unix{}/none", peer.dir.display()),
             format!("{cid} {cid}"),
@@ -217,16 +216,9 @@ fn prune_has_an_undo_after_a_lost_response() {
             let output = ctl.args(sync.split(' ')).output().unwrap();
             let printed = String::from_utf8(output.stderr).unwrap();
             assert_eq!(output.status.success(), is_complete, "{printed}");
-            assert_eq!(printed.contains("next minute"), !is_complete, "{printed}");
+            assert_eq!(printed.matches("trash restore").count(), 1, "{printed}");
             assert_prints(peer, 0, "trash ls", &["pruned"]);
-            let undo = printed
-                .split("' trash restore ")
-                .nth(1)
-                .expect(&printed)
-                .lines()
-                .next()
-                .unwrap();
-            assert_prints(peer, 0, &format!("trash restore {undo}"), &["1 restored"]);
+            assert_prints(peer, 0, &undo_in(&printed), &["1 restored"]);
             assert_prints(peer, 0, "pin ls", &["pruned"]);
         }
     });

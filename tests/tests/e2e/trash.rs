@@ -28,34 +28,61 @@ async fn until_logged(peer: &Peer, text: &str) {
     .await;
 }
 
+/// Returns the arguments after the host in the first undo of an output.
+pub(crate) fn undo_in(printed: &str) -> String {
+    let undo = printed
+        .lines()
+        .find(|line| line.contains(" within 7 days: "));
+    undo.expect(printed).split_once("' ").unwrap().1.to_owned()
+}
+
+#[test]
+fn each_kind_of_removal_prints_a_working_undo() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let (peer, dir) = (&cluster.peers[1], tempfile::tempdir().unwrap());
+        run(peer, 0, "tenant create acme --domain a.test");
+        let cases = [
+            (
+                "--tenant acme add -r --name own DIR",
+                "--tenant acme pin rm own",
+            ),
+            (
+                "--tenant acme site deploy DIR a.test",
+                "site rm --unpin a.test",
+            ),
+            ("site deploy DIR b.test", "site rm --unpin b.test"),
+            ("folder save DIR one", "folder rm one"),
+            ("folder save DIR two", "folder save DIR two --keep 1"),
+        ];
+        for (number, (write, removal)) in cases.into_iter().enumerate() {
+            let enter = |line: &str| {
+                let page = format!("{number} {line}");
+                std::fs::write(dir.path().join("index.html"), page).unwrap();
+                run(peer, 0, &line.replace("DIR", dir.path().to_str().unwrap()))
+            };
+            enter(write);
+            assert_prints(peer, 0, &undo_in(&enter(removal)), &["1 restored"]);
+        }
+    });
+}
+
 #[test]
 fn undo_restores_only_its_own_removal() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
         let cid = add(peer, "name=lasting", b"same").await;
-        let printed = run(peer, 0, "pin rm lasting");
-        let undo = printed
-            .split("' trash restore ")
-            .nth(1)
-            .expect(&printed)
-            .lines()
-            .next()
-            .unwrap();
+        let undo = undo_in(&run(peer, 0, "pin rm lasting"));
         add(peer, "name=later&expire-in=1h", b"same").await;
         run(peer, 0, "pin rm later");
-        assert_prints(peer, 0, &format!("trash restore {undo}"), &["1 restored"]);
+        assert_prints(peer, 0, &undo, &["1 restored"]);
         let pin = get(peer, &format!("/allocations/{cid}")).await;
         assert_eq!(
             [&pin["name"], &pin["expire_at"]],
             ["lasting", "0001-01-01T00:00:00Z"]
         );
-        assert_prints(
-            peer,
-            1,
-            &format!("trash restore {undo}"),
-            &["already restored"],
-        );
+        assert_prints(peer, 1, &undo, &["already restored"]);
     });
 }
 
@@ -63,11 +90,13 @@ fn undo_restores_only_its_own_removal() {
 fn parts_return_with_the_names_of_their_root() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
-        let (peer, data) = (&cluster.peers[0], random_bytes(900_000));
+        // The rows of the parts fill more than one page.
+        let (peer, data) = (&cluster.peers[0], random_bytes(3_500_000));
+        let chunks = "chunker=size-10000";
         for name in ["first", "second", "third"] {
             add(
                 peer,
-                &format!("shard=true&shard-size=400000&name={name}"),
+                &format!("shard=true&shard-size=15000&{chunks}&name={name}"),
                 &data,
             )
             .await;
@@ -76,11 +105,15 @@ fn parts_return_with_the_names_of_their_root() {
         run(peer, 0, "trash restore second");
         let pins = run(peer, 0, "pin ls");
         assert!(
-            pins.lines().count() > 3 && pins.lines().all(|pin| pin.contains("| second")),
+            pins.lines().count() > 350 && pins.lines().all(|pin| pin.contains("| second")),
             "{pins}"
         );
         assert_eq!(
-            cat(peer, &add(peer, "only-hash=true", &data).await).await,
+            cat(
+                peer,
+                &add(peer, &format!("only-hash=true&{chunks}"), &data).await
+            )
+            .await,
             data
         );
     });

@@ -13,7 +13,10 @@ mod report;
 use std::{path::PathBuf, time::Instant};
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt, stream, stream::FuturesOrdered};
+use futures::{
+    FutureExt, Stream, StreamExt, TryFutureExt, TryStreamExt, future::OptionFuture, stream,
+    stream::FuturesOrdered,
+};
 use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_protocol::{
     api::{
@@ -40,6 +43,7 @@ use super::{
     list::{Columns, Unread},
     removed_names::NameUndo,
     tenant::{remove_factors, select_line},
+    undo::{Undo, removal_interrupted},
 };
 use crate::{
     exit::{CommandError, ExitReason},
@@ -88,6 +92,20 @@ pub(super) struct BulkJob {
     pub(super) mode: BulkMode,
 }
 
+impl BulkJob {
+    fn removes(&self) -> bool {
+        self.action == BulkAction::Unpin && !self.mode.dry_run
+    }
+}
+
+/// Undos of the unpins of a job.
+struct Undos<'a> {
+    names: NameUndo,
+    pins: Undo<'a>,
+    /// Whether they are printed before the first unpin.
+    is_announced: bool,
+}
+
 /// Returns whether one of the encoded lines may have a name.
 fn has_names(lines: &[u8]) -> bool {
     const KEY: &[u8] = b"\"name\"";
@@ -101,28 +119,9 @@ impl CommandContext {
         job: BulkJob,
         input: BulkInput,
     ) -> Result<ExitReason, CommandError> {
-        let mut progress = Progress::new(&job);
-        let removes = job.action == BulkAction::Unpin && !job.mode.dry_run;
-        let start = match removes {
-            true => Some(self.start_of_removals().await),
-            false => None,
-        };
-        let undo = self.name_undo();
-        let is_sent = self.send_batches(&job, input, &mut progress, &undo).await;
-        drop(undo);
-        let report = progress.report;
-        let complete = matches!(is_sent, Ok(true)).then_some(&report);
-        let is_interrupted = match start.filter(|_| progress.has_sent) {
-            Some(start) => {
-                !self
-                    .print_undo_of_many(Removal::Unpin, start, complete)
-                    .await
-            }
-            None => false,
-        };
-        if !is_sent? || is_interrupted {
+        let Some(report) = self.send_changes(&job, input).await? else {
             return Ok(ExitReason::Cancelled);
-        }
+        };
         for kept in &report.sum.kept {
             if let Some(name) = &kept.unknown_name {
                 eprintln!(
@@ -161,11 +160,47 @@ impl CommandContext {
         job: &BulkJob,
         input: BulkInput,
     ) -> Result<Option<BulkReport>, CommandError> {
+        self.send_changes_as(Removal::Unpin, job, input).await
+    }
+
+    /// Like [`Self::send_changes`], with the cause of the unpins.
+    pub(super) async fn send_changes_as(
+        &self,
+        reason: Removal,
+        job: &BulkJob,
+        input: BulkInput,
+    ) -> Result<Option<BulkReport>, CommandError> {
         let mut progress = Progress::new(job);
-        let is_sent = self
-            .send_batches(job, input, &mut progress, &self.name_undo())
-            .await?;
-        Ok(is_sent.then_some(progress.report))
+        // Nobody could tell from the command line what has gone.
+        let is_listed =
+            reason == Removal::Prune || matches!(input.source, Some(PinSource::File { .. }));
+        let is_announced = job.removes() && is_listed;
+        let undos = Undos {
+            names: self.name_undo(is_announced.then(|| progress.bar.clone())),
+            pins: self.undo(reason),
+            is_announced,
+        };
+        if !self.send_batches(job, input, &mut progress, &undos).await? {
+            return Ok(None);
+        }
+        let (Undos { names, pins, .. }, report) = (undos, progress.report);
+        drop(names);
+        if !job.removes() {
+            return Ok(Some(report));
+        }
+        let reported = async {
+            match (report.sum.applied, report.has_unknown_result) {
+                (0, false) => pins.cancel(),
+                (0, true) => {}
+                (_, false) => pins.finish(None).await,
+                (_, true) => drop(pins.report(None).await),
+            }
+        };
+        let is_reported = tokio::select! {
+            () = reported => true,
+            Ok(()) = removal_interrupted() => false,
+        };
+        Ok(is_reported.then_some(report))
     }
 
     /// Returns `false` after an interruption.
@@ -174,16 +209,21 @@ impl CommandContext {
         job: &BulkJob,
         input: BulkInput,
         progress: &mut Progress,
-        undo: &NameUndo,
+        undos: &Undos<'_>,
     ) -> Result<bool, CommandError> {
         if job.action == BulkAction::Pin && input.source.is_some() {
             self.read_clock().await;
         }
-        let mut batches = Box::pin(self.batches(job.action, input)?);
+        let (bar, mut is_due) = (progress.bar.clone(), undos.is_announced);
+        let batches = self.batches(job.action, input)?.and_then(|batch| {
+            let announce = std::mem::take(&mut is_due).then(|| undos.pins.announce(&bar));
+            OptionFuture::from(announce).map(|result| result.transpose().map(|_| batch))
+        });
+        let mut batches = Box::pin(batches);
         let started_at = Instant::now();
         let interrupted = async {
             match job.action {
-                BulkAction::Unpin => super::undo::removal_interrupted().await,
+                BulkAction::Unpin => removal_interrupted().await,
                 _ => tokio::signal::ctrl_c().await,
             }
         };
@@ -194,8 +234,7 @@ impl CommandContext {
         while !is_complete || waiting.is_some() || !in_flight.is_empty() {
             let is_free = in_flight.len() < CONCURRENT_REQUESTS;
             if let Some(batch) = waiting.take_if(|b| in_flight.is_empty() || !b.has_earlier_cid) {
-                progress.has_sent = true;
-                in_flight.push_back(self.send_batch(batch, job, undo));
+                in_flight.push_back(self.send_batch(batch, job, undos));
                 continue;
             }
             tokio::select! {
@@ -304,7 +343,7 @@ impl CommandContext {
         &self,
         mut batch: Batch,
         job: &BulkJob,
-        undo: &NameUndo,
+        undos: &Undos<'_>,
     ) -> Result<SentBatch, Error> {
         if let Some(tenant) = self
             .tenant
@@ -335,9 +374,15 @@ impl CommandContext {
         }
         let body = Bytes::from(body);
         let request = self.send_lines(body.clone(), job, mode);
-        if job.action == BulkAction::Unpin && !mode.dry_run && has_names(&body) {
-            sent.result = undo.around(body, request).await?;
-            undo.add(sent.result.kept.iter().flat_map(|line| &line.removed_names));
+        if job.removes() {
+            let request = undos.pins.send(request);
+            sent.result = match has_names(&body) {
+                true => undos.names.around(body, request).await?,
+                false => request.await?,
+            };
+            undos
+                .names
+                .add(sent.result.kept.iter().flat_map(|line| &line.removed_names));
             return Ok(sent);
         }
         match request.await {

@@ -34,6 +34,9 @@ pub(in crate::cmd) struct BulkReport {
     /// Number of failed lines, which can exceed the listed ones.
     #[serde(skip)]
     pub(in crate::cmd) failures: u64,
+    /// Whether a line has failed with an error of the server, and may have had its effect.
+    #[serde(skip)]
+    pub(super) has_unknown_result: bool,
     /// Number of pins that stay after their unpin, which can exceed the listed ones.
     #[serde(skip)]
     pub(in crate::cmd) kept: u64,
@@ -123,8 +126,6 @@ pub(super) struct SentBatch {
 /// Progress of a command.
 pub(super) struct Progress {
     pub(super) report: BulkReport,
-    /// Whether a request has started.
-    pub(super) has_sent: bool,
     /// Line of the file up to which all lines have a result.
     last_line: u64,
     pub(super) bar: ProgressBar,
@@ -140,11 +141,11 @@ impl Progress {
                 action: job.action,
                 mode: job.mode,
                 failures: 0,
+                has_unknown_result: false,
                 kept: 0,
                 elapsed: Duration::ZERO,
                 imported: Vec::new(),
             },
-            has_sent: false,
             last_line: 0,
             bar: progress_bar(match job.action {
                 BulkAction::Import => {
@@ -209,6 +210,7 @@ impl Progress {
         }
         for line in failed {
             self.report.failures += 1;
+            self.report.has_unknown_result |= line.code >= 500;
             self.print_failure(&line);
             if self.report.sum.failed.len() < LISTED_FAILURES_MAX {
                 self.report.sum.failed.push(line);
@@ -297,6 +299,7 @@ mod tests {
                 raised: 0,
             },
             action,
+            has_unknown_result: false,
             mode: BulkMode {
                 dry_run,
                 if_absent: true,

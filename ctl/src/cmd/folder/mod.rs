@@ -6,6 +6,7 @@ mod text;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use futures::TryFutureExt;
 use ipfs_cluster_protocol::{
     api::{
         folder::{Retention, parse_retention},
@@ -141,23 +142,24 @@ impl CommandContext {
             Some(FolderArgs::Set { name, retention }) => {
                 let missing =
                     || CommandError::local("changing the folder", "use --keep or --keep-within");
-                let folder = client
-                    .set_retention(&name, retention.parse()?.ok_or_else(missing)?)
-                    .await?;
-                eprintln!("{}", describe_versions(&folder));
-                self.print_undo(Removal::Keep, None).await;
+                let set = client.set_retention(&name, retention.parse()?.ok_or_else(missing)?);
+                let set = set.inspect_ok(|folder| eprintln!("{}", describe_versions(folder)));
+                self.removing(Removal::Keep, set).await?;
             }
             Some(FolderArgs::Rm {
                 target: (name, number),
             }) => {
-                if let Some(number) = number {
-                    client.remove_folder_version(&name, number).await?;
-                    eprintln!("removed version {number} of {name}");
-                } else {
-                    client.remove_folder(&name).await?;
-                    eprintln!("removed {name} with all versions");
-                }
-                self.print_undo(Removal::Folder, None).await;
+                let removal = async {
+                    if let Some(number) = number {
+                        client.remove_folder_version(&name, number).await?;
+                        eprintln!("removed version {number} of {name}");
+                    } else {
+                        client.remove_folder(&name).await?;
+                        eprintln!("removed {name} with all versions");
+                    }
+                    Ok(())
+                };
+                self.removing(Removal::Folder, removal).await?;
             }
         }
         Ok(ExitReason::Success)

@@ -287,7 +287,7 @@ impl CommandContext {
         eprintln!("{}", describe_versions(&folder));
         if before.is_some_and(|before| folder.versions < before.versions + u64::from(!unchanged)) {
             eprintln!("older versions went to the trash");
-            self.print_undo(Removal::Keep, None).await;
+            self.undo(Removal::Keep).finish(None).await;
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 
+use futures::TryFutureExt;
 use ipfs_cluster_ctl::client::{
     Consistency, EntryContent, Error,
     upload::{UploadGoal, UploadJob},
@@ -309,36 +310,18 @@ impl CommandContext {
                 preview: Some(name),
                 ..
             }) => {
-                self.client
-                    .remove_preview(&host_argument(&host)?, &name)
-                    .await?;
-                self.print_undo(Removal::Site, None).await;
+                let host = host_argument(&host)?;
+                let removal = self.client.remove_preview(&host, &name);
+                self.remove_from_site(&host, removal).await?;
             }
             Some(SiteArgs::Rm { host, unpin, .. }) => {
                 let host = host_argument(&host)?;
-                match unpin {
-                    true => {
-                        let tenant = self
-                            .client
-                            .site(&host)
-                            .await
-                            .ok()
-                            .and_then(|site| site.tenant);
-                        self.client.remove_and_unpin_site(&host).await?;
-                        let tenant = if self.is_tenant().await {
-                            self.tenant.clone()
-                        } else {
-                            tenant
-                        };
-                        Self {
-                            tenant,
-                            ..self.clone()
-                        }
-                        .print_undo(Removal::Site, None)
-                        .await;
-                        eprintln!("content that also has a pin, a name or another site stays");
-                    }
-                    false => self.client.remove_site(&host).await?,
+                if unpin {
+                    let removal = self.client.remove_and_unpin_site(&host);
+                    self.remove_from_site(&host, removal).await?;
+                    eprintln!("content that also has a pin, a name or another site stays");
+                } else {
+                    self.client.remove_site(&host).await?;
                 }
                 self.warn_of_aliases(&host).await;
             }
@@ -422,6 +405,23 @@ impl CommandContext {
         self.encoding.print(&preview)
     }
 
+    /// Awaits a removal, and prints its undo. The content of a tenant's site goes to the trash of that tenant.
+    async fn remove_from_site(
+        &self,
+        host: &str,
+        removal: impl Future<Output = Result<(), Error>>,
+    ) -> Result<(), Error> {
+        let site = self.client.site(host).await.ok();
+        let mut owner = self.clone();
+        if let Some(tenant) = site.and_then(|site| site.tenant)
+            && !self.is_tenant().await
+        {
+            owner.client = self.client.acting_as(Some(&tenant));
+            owner.program = format!("{} --tenant {}", self.program, printable(&tenant));
+        }
+        owner.removing(Removal::Site, removal).await
+    }
+
     /// Fails before the upload of a preview that the peer would refuse.
     async fn require_site(&self, host: &str) -> Result<(), CommandError> {
         let (cause, hint) = match self.client.site(host).await {
@@ -452,14 +452,17 @@ impl CommandContext {
             })?;
         }
         let request = SetSiteRequest { target, force };
-        let site = self
-            .client
-            .set_site_version(host, &request, flags.keep, flags.message.as_deref())
-            .await?;
-        if flags.keep.is_some() {
-            eprintln!("versions kept: {}", site.versions);
-            self.print_undo(Removal::Keep, None).await;
-        }
+        let switch =
+            self.client
+                .set_site_version(host, &request, flags.keep, flags.message.as_deref());
+        let site = match flags.keep {
+            None => switch.await?,
+            Some(_) => {
+                let switch =
+                    switch.inspect_ok(|site| eprintln!("versions kept: {}", site.versions));
+                self.removing(Removal::Keep, switch).await?
+            }
+        };
         self.print_switch(&site)
     }
 

@@ -134,6 +134,7 @@ pub struct Cluster(Arc<Inner>, Option<Arc<Limits>>, Sender);
 #[derive(Debug, Clone, Default)]
 struct Sender {
     user: Option<Arc<str>>,
+    removal: Option<ipfs_cluster_protocol::trash::RemovalId>,
     scope: UnpinScope,
 }
 

@@ -174,6 +174,7 @@ impl Cluster {
         let remover = Remover {
             by: self.2.user.as_deref().unwrap_or_default().to_owned(),
             at: self.now(),
+            id: self.2.removal,
             keeps_versions: self.2.scope.keeps_versions,
             name: self.2.scope.name.clone(),
             further_names: self.2.scope.further_names.clone(),

@@ -115,6 +115,7 @@ parameters! {
         "until", Text, "Latest removal, in the same forms.";
         "reason", Choice(ipfs_cluster_protocol::trash::Removal::NAMES),
             "Cause of the removal.";
+        "removal", Text, "Header X-Cluster-Removal of the requests that removed the pins: 16 hex digits.";
     }
     TRASH_LIST {
         "limit", Integer, "Maximum number of rows. Default: all.";

@@ -24,6 +24,7 @@ use ipfs_cluster_protocol::{
     other_names::RemovedName,
     tenant::TenantSettings,
     time::Timestamp,
+    trash::RemovalId,
 };
 use serde_json::json;
 use tokio::time::{sleep, timeout};
@@ -510,12 +511,16 @@ impl TrashClient {
 
     /// Selects all removals of the file.
     fn selection(&self) -> Query {
-        Query::parse(&format!("cids={}&since=2001-01-01T00:00:00Z", self.cid))
+        Query::parse(&match self.file % 3 {
+            0 => format!("cids={}&since=2001-01-01T00:00:00Z", self.cid),
+            _ => format!("removal={}", RemovalId::from(self.file)),
+        })
     }
 
     fn api(&self) -> Result<Client> {
         let peer = 1 + usize::try_from(self.draw(self.peers as u64 - 1))?;
-        Ok(self.clients.of(tcp(peer), TIMEOUT)?.acting_as(self.tenant))
+        let api = self.clients.of(tcp(peer), TIMEOUT)?;
+        Ok(api.acting_as(self.tenant).removing_as(self.file.into()))
     }
 
     fn draw(&self, max: u64) -> u64 {

@@ -34,8 +34,8 @@ fn blur(line: &str) -> String {
     let blurred = words.iter().enumerate().map(|(at, word)| {
         let is_number = word.len() > 1 && word.starts_with(|c: char| c.is_ascii_digit());
         let is_hash = word.len() > 40 && word.chars().all(char::is_alphanumeric);
-        let is_leader = at > 0 && words[at - 1] == "Leader:";
-        if is_number || is_hash || is_leader || word.ends_with("s)") {
+        let is_random = at > 0 && matches!(words[at - 1], "Leader:" | "--removal");
+        if is_number || is_hash || is_random || word.ends_with("s)") {
             "#"
         } else {
             word

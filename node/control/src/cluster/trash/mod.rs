@@ -25,7 +25,7 @@ use ipfs_cluster_protocol::{
         StateRead, StoreError,
         trash::{self, Scan},
     },
-    trash::{Disposal, ROWS_PER_COMMAND, RowId, TrashRow},
+    trash::{Disposal, ROWS_PER_COMMAND, RemovalId, RowId, TrashRow},
 };
 
 use super::{Cluster, ClusterError, ItemStream};
@@ -155,6 +155,7 @@ impl Members {
             removed_at: row.remover.at.into(),
             removed_by: row.remover.by,
             reason,
+            removal: row.remover.id.map(|id| id.to_string()),
         }
     }
 }
@@ -170,6 +171,13 @@ impl Cluster {
             .await?
             .then_some(())
             .ok_or_else(needs_upgrade)
+    }
+
+    /// Returns a handle whose removals leave rows with an ID.
+    #[must_use]
+    pub fn removing_as(mut self, id: Option<RemovalId>) -> Self {
+        self.2.removal = id;
+        self
     }
 
     /// Returns the size of the caller's trash.

@@ -110,20 +110,16 @@ impl Restore {
     async fn restore_page(&mut self, mut page: Vec<TrashRow>) -> Result<(), ClusterError> {
         page.retain(|row| row.part_of().is_none());
         // A CID stands for its last removal. Earlier rows have other options.
-        if !self.rows.selection.cids.is_empty() && self.rows.selection.since.is_none() {
+        let selection = &self.rows.selection;
+        if !selection.cids.is_empty() && selection.since.is_none() && selection.removal.is_none() {
             let mut last = BTreeMap::new();
             page.sort_by_key(|row| Reverse(row.id));
             page.retain(|row| *last.entry(row.claim.spec.cid).or_insert(row.id.0) == row.id.0);
         }
         let mut ready = Vec::new();
         for row in page {
-            let (mut parts, failed) = (Rows::of_root(&row).unwrap_or_default(), self.report.failed);
-            while let Some(mut page) = parts.next(&self.cluster).await? {
-                page.retain(|row| row.part_of().is_some());
-                // A part that was removed several times gets the options of its first row.
-                page.sort_by_key(|part| part.id.0.0.abs_diff(row.id.0.0));
-                self.restore_rows(page, None).await?;
-            }
+            let failed = self.report.failed;
+            Box::pin(self.restore_parts(&row)).await?;
             ready.extend((self.report.failed == failed).then_some(row));
         }
         if self.oldest.len() > NAMES_MAX {
@@ -147,6 +143,20 @@ impl Restore {
         self.versions
             .sort_by_key(|(row, _)| (row.claim.owner == Owner::Operator, row.id));
         self.restore_rows(others, None).await
+    }
+
+    /// A part that was removed several times gets the options of its first row. So those of the root's own removal come first.
+    async fn restore_parts(&mut self, root: &TrashRow) -> Result<(), ClusterError> {
+        for is_own in [true, false] {
+            let mut parts = Rows::of_root(root).unwrap_or_default();
+            while let Some(mut page) = parts.next(&self.cluster).await? {
+                page.retain(|row| row.part_of().is_some() && (row.id.0 == root.id.0) == is_own);
+                if !page.is_empty() {
+                    self.restore_rows(page, None).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Each version becomes the base of the one before it, so that all fit into their former quota.
