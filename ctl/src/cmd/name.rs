@@ -15,6 +15,8 @@ use ipfs_cluster_protocol::{
     },
     content::ipns::format_name,
     limits::IPNS_RECORD_BYTES_MAX,
+    name::split_label,
+    trash::Removal,
 };
 use serde::Serialize;
 
@@ -229,19 +231,18 @@ impl CommandContext {
 
     async fn remove_key(&self, label: &str, force: bool) -> Result<(), CommandError> {
         let key = name_argument(label);
-        let is_published = |name: &NameInfo| {
-            (name.name == key || name.key.as_ref() == Some(&key)) && name.target.is_some()
-        };
-        if !force && self.client.names().await?.iter().any(is_published) {
+        let names = self.client.names().await?;
+        let found = names
+            .iter()
+            .find(|name| name.name == key || name.key.as_ref() == Some(&key));
+        if !force && found.is_some_and(|name| name.target.is_some()) {
             let error = CommandError::local("deleting the key", "its name is published");
             let save = format!("save the key: `ipfs-cluster-ctl key export {key}`");
             return Err(error.with_hint(format!("{save}, then add --force")));
         }
-        let removal = self.client.remove_key(&key);
-        self.print(
-            self.removing(ipfs_cluster_protocol::trash::Removal::Key, removal)
-                .await,
-        )
+        let tenant = found.and_then(|name| split_label(name.key.as_deref()?).0);
+        let (owner, removal) = (self.of_owner(tenant).await, self.client.remove_key(&key));
+        self.print(owner.removing(Removal::Key, removal).await)
     }
 }
 

@@ -17,9 +17,12 @@ use ipfs_cluster_protocol::{
     trash::{Removal, RemovalId},
 };
 use ipfs_cluster_runtime::stderr;
-use tokio::signal::{
-    ctrl_c,
-    unix::{SignalKind, signal},
+use tokio::{
+    signal::{
+        ctrl_c,
+        unix::{SignalKind, signal},
+    },
+    sync::OnceCell,
 };
 
 use super::{
@@ -125,6 +128,8 @@ pub(super) struct Undo<'a> {
     reason: Removal,
     /// Number of the requests that may have removed pins.
     requests: AtomicUsize,
+    /// Set before the first request, because the peer may fail after it.
+    lacks_trash: OnceCell<bool>,
     is_confirmed: AtomicBool,
     is_printed: AtomicBool,
 }
@@ -135,9 +140,22 @@ impl CommandContext {
             context: self,
             reason,
             requests: AtomicUsize::new(0),
+            lacks_trash: OnceCell::new(),
             is_confirmed: AtomicBool::new(false),
             is_printed: AtomicBool::new(false),
         }
+    }
+
+    /// Returns the context for the undo of something that a tenant owns, whose pins go to the trash of that tenant.
+    pub(super) async fn of_owner(&self, tenant: Option<&str>) -> Self {
+        let mut owner = self.clone();
+        if let Some(tenant) = tenant
+            && !self.is_tenant().await
+        {
+            owner.client = self.client.acting_as(Some(tenant));
+            owner.program = format!("{} --tenant {}", self.program, printable(tenant));
+        }
+        owner
     }
 
     /// Awaits a request that moves pins to the trash, and prints its undo.
@@ -156,10 +174,10 @@ impl CommandContext {
 impl Undo<'_> {
     /// Prints the undo before the first request, so that `kill -9` cannot prevent it.
     pub(super) async fn announce(&self, bar: &ProgressBar) -> Result<(), CommandError> {
-        let info = self.context.client.trash_info().await?;
-        bar.suspend(|| match info.is_some_and(|info| info.enabled) {
-            true => self.print("undo", &self.own_rows()),
-            false => self.warn(),
+        let lacks_trash = self.lacks_trash().await?;
+        bar.suspend(|| match lacks_trash {
+            true => self.warn(),
+            false => self.print("undo", &self.own_rows()),
         });
         match stderr::has_failed() {
             true => Err(CommandError::local(
@@ -170,6 +188,16 @@ impl Undo<'_> {
         }
     }
 
+    /// Fails only if the removal would also wait in vain.
+    async fn lacks_trash(&self) -> Result<bool, Error> {
+        let ask = async || match self.context.client.trash_info().await {
+            Ok(info) => Ok(!info.is_some_and(|info| info.enabled)),
+            Err(error @ (Error::Connect { .. } | Error::Timeout(_))) => Err(error),
+            Err(_) => Ok(false),
+        };
+        self.lacks_trash.get_or_try_init(ask).await.copied()
+    }
+
     /// Awaits a request that removes pins.
     pub(super) fn send<T>(
         &self,
@@ -178,6 +206,7 @@ impl Undo<'_> {
         // The future would otherwise have room for two requests.
         let request = Box::pin(request);
         async {
+            Box::pin(self.lacks_trash()).await?;
             self.requests.fetch_add(1, Relaxed);
             request.await.inspect_err(|error| {
                 self.requests.fetch_sub(is_refusal(error).into(), Relaxed);
@@ -197,11 +226,19 @@ impl Undo<'_> {
         }
     }
 
-    /// Like [`Self::finish`], if the result of further removals is unknown. Returns whether it has read the trash.
+    /// Like [`Self::finish`], if the result of further removals is unknown. Returns whether the peer has answered.
     pub(super) async fn report(&self, cid: Option<Cid>) -> bool {
         self.is_confirmed.store(true, Relaxed);
         self.requests.fetch_add(1, Relaxed);
-        self.print_from_trash(cid).await.is_ok()
+        match self.print_from_trash(cid).await {
+            Err(Error::Api { code: 403, .. }) => {
+                eprintln!(
+                    "note: this login cannot use the trash, which keeps removed content for 7 days"
+                );
+                true
+            }
+            read => read.is_ok(),
+        }
     }
 
     async fn print_from_trash(&self, cid: Option<Cid>) -> Result<(), Error> {
@@ -304,6 +341,9 @@ impl Drop for Undo<'_> {
         if self.requests.load(Relaxed) == 0 || self.is_printed.load(Relaxed) {
             return;
         }
+        if self.lacks_trash.get() == Some(&true) {
+            return self.warn();
+        }
         if is_continued(self.reason) {
             return self.point_to_trash();
         }
@@ -311,7 +351,11 @@ impl Drop for Undo<'_> {
             true => "",
             false => "pins may have gone to the trash; ",
         };
-        self.print(&format!("{doubt}{}", self.purpose(false)), &self.own_rows());
+        let purpose = match self.reason {
+            Removal::Unpin => "undo, with versions of sites as ordinary pins,",
+            _ => self.purpose(false),
+        };
+        self.print(&format!("{doubt}{purpose}"), &self.own_rows());
     }
 }
 

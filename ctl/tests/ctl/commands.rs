@@ -616,6 +616,17 @@ fn unpins_with_an_unknown_result_have_an_undo() {
 }
 
 #[test]
+fn unknown_unpin_of_an_older_peer_promises_no_undo() {
+    let failed = r#"{"code":500,"message":"timed out"}"#.to_owned();
+    let server = StubServer::start(vec![("DELETE /pins", "500 Failed", failed)]);
+    let run = server.run(&["pin", "rm", CID]);
+    assert!(
+        run.err.contains("has no undo") && !run.err.contains("restore"),
+        "{run:?}"
+    );
+}
+
+#[test]
 fn terminated_unpins_have_an_undo() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let host = listener.local_addr().unwrap().to_string();

@@ -52,6 +52,14 @@ fn each_kind_of_removal_prints_a_working_undo() {
                 "site rm --unpin a.test",
             ),
             ("site deploy DIR b.test", "site rm --unpin b.test"),
+            (
+                "site deploy DIR c.test; site deploy DIR c.test --preview p",
+                "site rm c.test",
+            ),
+            (
+                "--tenant acme key gen k; --tenant acme add -r --name n DIR; --tenant acme name publish --key k n",
+                "key rm --force acme/k",
+            ),
             ("folder save DIR one", "folder rm one"),
             ("folder save DIR two", "folder save DIR two --keep 1"),
         ];
@@ -61,7 +69,7 @@ fn each_kind_of_removal_prints_a_working_undo() {
                 std::fs::write(dir.path().join("index.html"), page).unwrap();
                 run(peer, 0, &line.replace("DIR", dir.path().to_str().unwrap()))
             };
-            enter(write);
+            write.split("; ").for_each(|line| drop(enter(line)));
             assert_prints(peer, 0, &undo_in(&enter(removal)), &["1 restored"]);
         }
     });

@@ -307,23 +307,18 @@ impl CommandContext {
             }
             Some(SiteArgs::Rm {
                 host,
-                preview: Some(name),
+                preview,
+                unpin,
                 ..
             }) => {
                 let host = host_argument(&host)?;
-                let removal = self.client.remove_preview(&host, &name);
-                self.remove_from_site(&host, removal).await?;
-            }
-            Some(SiteArgs::Rm { host, unpin, .. }) => {
-                let host = host_argument(&host)?;
-                if unpin {
-                    let removal = self.client.remove_and_unpin_site(&host);
-                    self.remove_from_site(&host, removal).await?;
-                    eprintln!("content that also has a pin, a name or another site stays");
-                } else {
-                    self.client.remove_site(&host).await?;
+                self.remove_site(&host, preview.as_deref(), unpin).await?;
+                if preview.is_none() {
+                    if unpin {
+                        eprintln!("content that also has a pin, a name or another site stays");
+                    }
+                    self.warn_of_aliases(&host).await;
                 }
-                self.warn_of_aliases(&host).await;
             }
         }
         Ok(ExitReason::Success)
@@ -405,21 +400,31 @@ impl CommandContext {
         self.encoding.print(&preview)
     }
 
-    /// Awaits a removal, and prints its undo. The content of a tenant's site goes to the trash of that tenant.
-    async fn remove_from_site(
+    async fn remove_site(
         &self,
         host: &str,
-        removal: impl Future<Output = Result<(), Error>>,
+        preview: Option<&str>,
+        unpin: bool,
     ) -> Result<(), Error> {
         let site = self.client.site(host).await.ok();
-        let mut owner = self.clone();
-        if let Some(tenant) = site.and_then(|site| site.tenant)
-            && !self.is_tenant().await
-        {
-            owner.client = self.client.acting_as(Some(&tenant));
-            owner.program = format!("{} --tenant {}", self.program, printable(&tenant));
+        // Previews always lose their pins.
+        let unpins = unpin
+            || preview.is_some()
+            || site.as_ref().is_some_and(|site| !site.previews.is_empty());
+        let owner = self
+            .of_owner(site.and_then(|site| site.tenant).as_deref())
+            .await;
+        let removal = Box::pin(async {
+            match preview {
+                Some(name) => self.client.remove_preview(host, name).await,
+                None if unpin => self.client.remove_and_unpin_site(host).await,
+                None => self.client.remove_site(host).await,
+            }
+        });
+        match unpins {
+            true => owner.removing(Removal::Site, removal).await,
+            false => removal.await,
         }
-        owner.removing(Removal::Site, removal).await
     }
 
     /// Fails before the upload of a preview that the peer would refuse.
