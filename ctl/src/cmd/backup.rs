@@ -219,11 +219,8 @@ impl CommandContext {
             let cause = format!("two parts of the backup would go to {}", path.display());
             return Err(CommandError::local("writing the backup", cause));
         }
-        if files.contains(&"-".into()) && output::is_closed() {
-            return Err(CommandError::local(
-                "writing the backup",
-                "standard output is closed",
-            ));
+        if files.contains(&"-".into()) {
+            output::require_open()?;
         }
         let (mut records, chunks) = match self.client.full_backup().await {
             Err(error) if is_older_peer(&error) => return self.backup_of_older_peer(&args).await,

@@ -68,6 +68,7 @@ impl CommandContext {
                 expires,
                 site,
             }) => {
+                crate::output::require_open()?;
                 let request = CreateTokenRequest {
                     name,
                     scope: match scope.as_str() {
@@ -115,7 +116,7 @@ impl CommandContext {
         Ok(ExitReason::Success)
     }
 
-    /// Frees the name of a token that nobody has seen.
+    /// Frees the name of a token whose secret is lost.
     async fn revoke_lost_token(&self, name: &str) {
         let state = match self.client.revoke_token(name).await {
             Ok(_) => "is revoked",

@@ -332,6 +332,9 @@ impl CommandContext {
         {
             eprintln!("{QUOTA_NOTE}");
         }
+        for conflict in &report.conflicts {
+            eprintln!("warning: {}", printable(conflict));
+        }
         if report.without_expiry > 0 {
             eprintln!(
                 "{} had expired or had less than a minute left, and returned without an expiry",

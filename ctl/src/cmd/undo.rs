@@ -4,7 +4,7 @@
 
 use std::{
     hash::{BuildHasher, RandomState},
-    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
 use futures::TryStreamExt;
@@ -18,11 +18,8 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::stderr;
 use tokio::{
-    signal::{
-        ctrl_c,
-        unix::{SignalKind, signal},
-    },
-    sync::OnceCell,
+    signal::unix::{SignalKind, signal},
+    sync::{Notify, OnceCell},
 };
 
 use super::{
@@ -100,13 +97,11 @@ pub(super) fn quoted(text: &str) -> String {
     format!("'{}'", printable(text).replace('\'', r"'\''"))
 }
 
-/// Waits for Ctrl-C, or for the signal with which `timeout` and service managers would end a command without its undo.
-pub(super) async fn removal_interrupted() -> std::io::Result<()> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    tokio::select! {
-        interrupted = ctrl_c() => interrupted,
-        _ = terminate.recv() => Ok(()),
-    }
+/// Waits for the signal with which `timeout` and service managers would end a removal without its undo.
+pub(super) async fn terminated(removal_starts: &Notify) -> std::io::Result<()> {
+    removal_starts.notified().await;
+    signal(SignalKind::terminate())?.recv().await;
+    Ok(())
 }
 
 /// Returns whether a request with this error has had no effect.
@@ -126,11 +121,11 @@ fn is_continued(reason: Removal) -> bool {
 pub(super) struct Undo<'a> {
     context: &'a CommandContext,
     reason: Removal,
-    /// Number of the requests that may have removed pins.
-    requests: AtomicUsize,
     /// Set before the first request, because the peer may fail after it.
     lacks_trash: OnceCell<bool>,
-    is_confirmed: AtomicBool,
+    /// Whether a request may have removed pins.
+    is_due: AtomicBool,
+    is_confirmed: bool,
     is_printed: AtomicBool,
 }
 
@@ -139,9 +134,9 @@ impl CommandContext {
         Undo {
             context: self,
             reason,
-            requests: AtomicUsize::new(0),
             lacks_trash: OnceCell::new(),
-            is_confirmed: AtomicBool::new(false),
+            is_due: AtomicBool::new(false),
+            is_confirmed: false,
             is_printed: AtomicBool::new(false),
         }
     }
@@ -172,12 +167,12 @@ impl CommandContext {
 }
 
 impl Undo<'_> {
-    /// Prints the undo before the first request, so that `kill -9` cannot prevent it.
+    /// Prints the undo of many unpins before the first one, so that not even `kill -9` can prevent it.
     pub(super) async fn announce(&self, bar: &ProgressBar) -> Result<(), CommandError> {
         let lacks_trash = self.lacks_trash().await?;
         bar.suspend(|| match lacks_trash {
             true => self.warn(),
-            false => self.print("undo", &self.own_rows()),
+            false => self.print("undo for the pins that go to the trash,", &self.own_rows()),
         });
         match stderr::has_failed() {
             true => Err(CommandError::local(
@@ -188,8 +183,9 @@ impl Undo<'_> {
         }
     }
 
-    /// Fails only if the removal would also wait in vain.
+    /// Precedes each removal. Fails only if that would also wait in vain.
     async fn lacks_trash(&self) -> Result<bool, Error> {
+        self.context.removal_starts.notify_one();
         let ask = async || match self.context.client.trash_info().await {
             Ok(info) => Ok(!info.is_some_and(|info| info.enabled)),
             Err(error @ (Error::Connect { .. } | Error::Timeout(_))) => Err(error),
@@ -198,47 +194,33 @@ impl Undo<'_> {
         self.lacks_trash.get_or_try_init(ask).await.copied()
     }
 
-    /// Awaits a request that removes pins.
+    /// Awaits the only request of a removal.
     pub(super) fn send<T>(
         &self,
         request: impl Future<Output = Result<T, Error>>,
     ) -> impl Future<Output = Result<T, Error>> {
-        // The future would otherwise have room for two requests.
+        // The future would otherwise have the size of two requests.
         let request = Box::pin(request);
         async {
             Box::pin(self.lacks_trash()).await?;
-            self.requests.fetch_add(1, Relaxed);
-            request.await.inspect_err(|error| {
-                self.requests.fetch_sub(is_refusal(error).into(), Relaxed);
-            })
+            self.is_due.store(true, Relaxed);
+            request
+                .await
+                .inspect_err(|error| self.is_due.store(!is_refusal(error), Relaxed))
         }
-    }
-
-    /// Notes that no removal is left whose undo is missing.
-    pub(super) fn cancel(&self) {
-        self.requests.store(0, Relaxed);
     }
 
     /// Prints the undo of a removal that has succeeded, if the trash has its rows. A CID speeds up their search.
-    pub(super) async fn finish(self, cid: Option<Cid>) {
-        if self.report(cid).await {
-            self.cancel();
-        }
-    }
-
-    /// Like [`Self::finish`], if the result of further removals is unknown. Returns whether the peer has answered.
-    pub(super) async fn report(&self, cid: Option<Cid>) -> bool {
-        self.is_confirmed.store(true, Relaxed);
-        self.requests.fetch_add(1, Relaxed);
+    pub(super) async fn finish(mut self, cid: Option<Cid>) {
+        (self.is_confirmed, self.is_due) = (true, true.into());
         match self.print_from_trash(cid).await {
-            Err(Error::Api { code: 403, .. }) => {
-                eprintln!(
-                    "note: this login cannot use the trash, which keeps removed content for 7 days"
-                );
-                true
-            }
-            read => read.is_ok(),
+            Ok(()) => {}
+            Err(Error::Api { code: 403, .. }) => eprintln!(
+                "note: this login cannot use the trash, which keeps removed content for 7 days"
+            ),
+            Err(_) => return,
         }
+        self.is_due = false.into();
     }
 
     async fn print_from_trash(&self, cid: Option<Cid>) -> Result<(), Error> {
@@ -338,7 +320,7 @@ impl Undo<'_> {
 
 impl Drop for Undo<'_> {
     fn drop(&mut self) {
-        if self.requests.load(Relaxed) == 0 || self.is_printed.load(Relaxed) {
+        if !self.is_due.load(Relaxed) || self.is_printed.load(Relaxed) {
             return;
         }
         if self.lacks_trash.get() == Some(&true) {
@@ -347,7 +329,7 @@ impl Drop for Undo<'_> {
         if is_continued(self.reason) {
             return self.point_to_trash();
         }
-        let doubt = match self.is_confirmed.load(Relaxed) {
+        let doubt = match self.is_confirmed {
             true => "",
             false => "pins may have gone to the trash; ",
         };

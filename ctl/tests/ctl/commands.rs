@@ -591,32 +591,7 @@ fn completions_manual_and_command_list_are_printed() {
 }
 
 #[test]
-fn unpins_with_an_unknown_result_have_an_undo() {
-    let info = r#"{"enabled":true,"has_quota":false,"tenants":[],"rows":0,"bytes":0,"now":"2026-11-22T13:57:18Z"}"#;
-    for (code, has_undo) in [(503, true), (404, false)] {
-        let line =
-            |n, cid| format!(r#"{{"line":{n},"cid":"{cid}","code":{code},"message":"failed"}}"#);
-        let result = format!(
-            r#"{{"lines":2,"applied":0,"unchanged":0,"failed":[{},{}]}}"#,
-            line(1, CID),
-            line(2, OTHER)
-        );
-        let server = StubServer::start(vec![
-            ("GET /trash/info", OK, info.to_owned()),
-            ("POST /pins", OK, result),
-        ]);
-        let run = server.run(&["pin", "rm", CID, OTHER]);
-        assert!(run.out.contains("2 failed"), "{run:?}");
-        assert_eq!(
-            run.err.contains("trash restore --removal"),
-            has_undo,
-            "{run:?}"
-        );
-    }
-}
-
-#[test]
-fn unknown_unpin_of_an_older_peer_promises_no_undo() {
+fn unknown_unpin_without_trash_has_no_undo() {
     let failed = r#"{"code":500,"message":"timed out"}"#.to_owned();
     let server = StubServer::start(vec![("DELETE /pins", "500 Failed", failed)]);
     let run = server.run(&["pin", "rm", CID]);
@@ -627,13 +602,11 @@ fn unknown_unpin_of_an_older_peer_promises_no_undo() {
 }
 
 #[test]
-fn terminated_unpins_have_an_undo() {
+fn terminated_unpin_has_an_undo() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let host = listener.local_addr().unwrap().to_string();
     let mut ctl = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-ctl").unwrap());
-    let ctl = ctl
-        .env_clear()
-        .args(["--host", &host, "pin", "rm", CID, OTHER]);
+    let ctl = ctl.env_clear().args(["--host", &host, "pin", "rm", CID]);
     let ctl = ctl.stderr(Stdio::piped()).spawn().unwrap();
     // Only the unpin keeps its connection, and gets no response.
     let mut connections = listener.incoming().map(Result::unwrap);
@@ -642,7 +615,7 @@ fn terminated_unpins_have_an_undo() {
             .next()
             .map(|mut stream| (head(&mut stream), stream))
     })
-    .find(|(head, _)| head.starts_with("POST /pins"));
+    .find(|(head, _)| head.starts_with("DELETE /pins"));
     let pid = rustix::process::Pid::from_child(&ctl);
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
     let output = ctl.wait_with_output().unwrap();
@@ -654,12 +627,10 @@ fn terminated_unpins_have_an_undo() {
 }
 
 #[test]
-fn unpins_of_a_list_wait_for_their_undo() {
+fn many_unpins_wait_for_their_undo() {
     let info = r#"{"enabled":true,"has_quota":false,"tenants":[],"rows":0,"bytes":0,"now":"2026-11-22T13:57:18Z"}"#;
     let server = StubServer::start(vec![("GET /trash/info", OK, info.to_owned())]);
-    let list = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&list, CID).unwrap();
-    let unpin = format!("pin rm --from {}", list.path().display());
+    let unpin = format!("pin rm {CID} {OTHER}");
     assert_eq!(server.run_in_shell(&format!("{unpin} 2>/dev/full")).code, 1);
     assert!(
         server
@@ -695,6 +666,11 @@ fn lost_output_fails_the_command() {
             .run_in_shell(&format!("pin rm {CID} 2>/dev/full"))
             .code,
         1
+    );
+    let closed = server.run_in_shell("token create ci --scope pin >&-");
+    assert!(
+        closed.code == 1 && closed.err.contains("output is closed"),
+        "{closed:?}"
     );
     let created = server.run_in_shell("token create ci --scope pin >/dev/full");
     assert!(

@@ -79,6 +79,9 @@ pub struct TrashReport {
     pub missing: u64,
     /// First 100 of these pins.
     pub missing_cids: Vec<Cid>,
+    /// First 100 values of metadata that have not returned, because their pin has other ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub conflicts: Vec<String>,
     /// Selected CIDs without a matching row.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unknown_cids: Vec<Cid>,

@@ -61,7 +61,7 @@ fn content_stays_until_its_last_name_is_unpinned() {
                 peer,
                 0,
                 &rm("b file"),
-                &["2 kept by other owners or names", "undo for 2 names"],
+                &["2 kept by other owners or names", "undo for names"],
             );
             assert_eq!(run(peer, 0, &format!("{owner}cat a")).len(), bytes);
             assert_prints(peer, 0, &rm("a"), &["undo within 7 days"]);
@@ -237,7 +237,7 @@ fn name_returns_only_to_the_claim_that_had_it() {
         run(peer, 0, &sync);
         let printed = run(peer, 0, &format!("pin rm --from {}", list.display()));
         assert!(
-            printed.contains("undo within") && !printed.contains("undo for"),
+            printed.contains("--removal") && !printed.contains("--names"),
             "{printed}"
         );
         run(peer, 0, &sync);
@@ -331,11 +331,11 @@ fn printed_undo_brings_back_names_of_pins_that_stay() {
             peer,
             0,
             "pin rm a single",
-            &["trash restore", "undo for 1 name "],
+            &["--removal", "undo for names "],
         );
         // The tenant keeps the pin, but the trash has these names.
         let printed = run(peer, 0, "pin rm b c");
-        assert!(!printed.contains("undo for"), "{printed}");
+        assert!(!printed.contains("--names"), "{printed}");
     });
 }
 
@@ -539,7 +539,7 @@ fn name_of_an_earlier_request_of_a_tenant_stands_for_its_pin() {
             );
         }
         assert_prints(peer, 0, "--tenant acme pin rm a", &["undo for 1 name "]);
-        assert_prints(peer, 0, "--tenant acme pin rm b c", &["undo for 2 names "]);
+        assert_prints(peer, 0, "--tenant acme pin rm b c", &["undo for names "]);
     });
 }
 

@@ -76,6 +76,28 @@ fn each_kind_of_removal_prints_a_working_undo() {
 }
 
 #[test]
+fn restore_names_metadata_that_does_not_return() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let file = crate::owners::list(peer, "same");
+        run(peer, 0, "tenant create acme");
+        for owner in ["", "--tenant acme "] {
+            let undos = ["1", "2"].map(|n| {
+                run(
+                    peer,
+                    0,
+                    &format!("{owner}add --name n{n} --metadata k={n} {file}"),
+                );
+                undo_in(&run(peer, 0, &format!("{owner}pin rm n{n}")))
+            });
+            assert!(!run(peer, 0, &undos[0]).contains("warning"));
+            assert_prints(peer, 0, &undos[1], &["keeps k=1; the removed pin had k=2"]);
+        }
+    });
+}
+
+#[test]
 fn undo_restores_only_its_own_removal() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;

@@ -43,7 +43,7 @@ use super::{
     list::{Columns, Unread},
     removed_names::NameUndo,
     tenant::{remove_factors, select_line},
-    undo::{Undo, removal_interrupted},
+    undo::Undo,
 };
 use crate::{
     exit::{CommandError, ExitReason},
@@ -96,14 +96,6 @@ impl BulkJob {
     fn removes(&self) -> bool {
         self.action == BulkAction::Unpin && !self.mode.dry_run
     }
-}
-
-/// Undos of the unpins of a job.
-struct Undos<'a> {
-    names: NameUndo,
-    pins: Undo<'a>,
-    /// Whether they are printed before the first unpin.
-    is_announced: bool,
 }
 
 /// Returns whether one of the encoded lines may have a name.
@@ -171,36 +163,23 @@ impl CommandContext {
         input: BulkInput,
     ) -> Result<Option<BulkReport>, CommandError> {
         let mut progress = Progress::new(job);
-        // Nobody could tell from the command line what has gone.
-        let is_listed =
-            reason == Removal::Prune || matches!(input.source, Some(PinSource::File { .. }));
-        let is_announced = job.removes() && is_listed;
-        let undos = Undos {
-            names: self.name_undo(is_announced.then(|| progress.bar.clone())),
-            pins: self.undo(reason),
-            is_announced,
-        };
-        if !self.send_batches(job, input, &mut progress, &undos).await? {
+        let (undo, names) = (
+            self.undo(reason),
+            self.name_undo(Some(progress.bar.clone())),
+        );
+        if !self
+            .send_batches(job, input, &mut progress, (&undo, &names))
+            .await?
+        {
             return Ok(None);
         }
-        let (Undos { names, pins, .. }, report) = (undos, progress.report);
-        drop(names);
-        if !job.removes() {
-            return Ok(Some(report));
-        }
-        let reported = async {
-            match (report.sum.applied, report.has_unknown_result) {
-                (0, false) => pins.cancel(),
-                (0, true) => {}
-                (_, false) => pins.finish(None).await,
-                (_, true) => drop(pins.report(None).await),
+        if job.removes() && progress.report.sum.applied > 0 {
+            tokio::select! {
+                () = undo.finish(None) => {}
+                Ok(()) = tokio::signal::ctrl_c() => return Ok(None),
             }
-        };
-        let is_reported = tokio::select! {
-            () = reported => true,
-            Ok(()) = removal_interrupted() => false,
-        };
-        Ok(is_reported.then_some(report))
+        }
+        Ok(Some(progress.report))
     }
 
     /// Returns `false` after an interruption.
@@ -209,24 +188,19 @@ impl CommandContext {
         job: &BulkJob,
         input: BulkInput,
         progress: &mut Progress,
-        undos: &Undos<'_>,
+        (undo, names): (&Undo<'_>, &NameUndo),
     ) -> Result<bool, CommandError> {
         if job.action == BulkAction::Pin && input.source.is_some() {
             self.read_clock().await;
         }
-        let (bar, mut is_due) = (progress.bar.clone(), undos.is_announced);
+        let (bar, mut is_due) = (progress.bar.clone(), job.removes());
         let batches = self.batches(job.action, input)?.and_then(|batch| {
-            let announce = std::mem::take(&mut is_due).then(|| undos.pins.announce(&bar));
+            let announce = std::mem::take(&mut is_due).then(|| undo.announce(&bar));
             OptionFuture::from(announce).map(|result| result.transpose().map(|_| batch))
         });
         let mut batches = Box::pin(batches);
         let started_at = Instant::now();
-        let interrupted = async {
-            match job.action {
-                BulkAction::Unpin => removal_interrupted().await,
-                _ => tokio::signal::ctrl_c().await,
-            }
-        };
+        let interrupted = tokio::signal::ctrl_c();
         tokio::pin!(interrupted);
         let mut in_flight = FuturesOrdered::new();
         let mut waiting: Option<Batch> = None;
@@ -234,7 +208,7 @@ impl CommandContext {
         while !is_complete || waiting.is_some() || !in_flight.is_empty() {
             let is_free = in_flight.len() < CONCURRENT_REQUESTS;
             if let Some(batch) = waiting.take_if(|b| in_flight.is_empty() || !b.has_earlier_cid) {
-                in_flight.push_back(self.send_batch(batch, job, undos));
+                in_flight.push_back(self.send_batch(batch, job, names));
                 continue;
             }
             tokio::select! {
@@ -343,7 +317,7 @@ impl CommandContext {
         &self,
         mut batch: Batch,
         job: &BulkJob,
-        undos: &Undos<'_>,
+        names: &NameUndo,
     ) -> Result<SentBatch, Error> {
         if let Some(tenant) = self
             .tenant
@@ -374,15 +348,9 @@ impl CommandContext {
         }
         let body = Bytes::from(body);
         let request = self.send_lines(body.clone(), job, mode);
-        if job.removes() {
-            let request = undos.pins.send(request);
-            sent.result = match has_names(&body) {
-                true => undos.names.around(body, request).await?,
-                false => request.await?,
-            };
-            undos
-                .names
-                .add(sent.result.kept.iter().flat_map(|line| &line.removed_names));
+        if job.removes() && has_names(&body) {
+            sent.result = names.around(body, request).await?;
+            names.add(sent.result.kept.iter().flat_map(|line| &line.removed_names));
             return Ok(sent);
         }
         match request.await {

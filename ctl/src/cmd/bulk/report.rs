@@ -34,9 +34,6 @@ pub(in crate::cmd) struct BulkReport {
     /// Number of failed lines, which can exceed the listed ones.
     #[serde(skip)]
     pub(in crate::cmd) failures: u64,
-    /// Whether a line has failed with an error of the server, and may have had its effect.
-    #[serde(skip)]
-    pub(super) has_unknown_result: bool,
     /// Number of pins that stay after their unpin, which can exceed the listed ones.
     #[serde(skip)]
     pub(in crate::cmd) kept: u64,
@@ -141,7 +138,6 @@ impl Progress {
                 action: job.action,
                 mode: job.mode,
                 failures: 0,
-                has_unknown_result: false,
                 kept: 0,
                 elapsed: Duration::ZERO,
                 imported: Vec::new(),
@@ -210,7 +206,6 @@ impl Progress {
         }
         for line in failed {
             self.report.failures += 1;
-            self.report.has_unknown_result |= line.code >= 500;
             self.print_failure(&line);
             if self.report.sum.failed.len() < LISTED_FAILURES_MAX {
                 self.report.sum.failed.push(line);
@@ -299,7 +294,6 @@ mod tests {
                 raised: 0,
             },
             action,
-            has_unknown_result: false,
             mode: BulkMode {
                 dry_run,
                 if_absent: true,

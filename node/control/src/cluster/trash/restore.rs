@@ -13,12 +13,12 @@ use ipfs_cluster_protocol::{
     claim::Owner,
     id::{Cid, PinSeq, Rev},
     pin::{Holders, PinPhase, PinSpec},
-    placement::RULES_KEY,
+    placement::{MAX_SIZE_KEY, RULES_KEY},
     records::share::Share,
     request::PinRequestKey,
     rpc::{Peers, TenantWrite, WriteRequest},
     state::{
-        StateRead, query,
+        StateRead, StoreError, query,
         restore::{RestoredPin, SavedPin},
     },
     tenant::WantedPin,
@@ -94,6 +94,36 @@ impl Cluster {
         });
         Ok(reports.boxed())
     }
+}
+
+/// Describes the metadata of a restored row for which its owner already had other values.
+fn conflicts_of(state: &dyn StateRead, row: &TrashRow) -> Result<Vec<String>, StoreError> {
+    let PinSpec { cid, metadata, .. } = &row.claim.spec;
+    let present: Vec<_> = match (&row.tenant, &row.claim.owner) {
+        _ if metadata.is_empty() => Vec::new(),
+        (None, Owner::Request(_) | Owner::List(..) | Owner::Root(_)) => Vec::new(),
+        (None, _) => Vec::from_iter(
+            query::claim(state, cid, &Owner::Operator)?.map(|claim| claim.spec.metadata),
+        ),
+        (Some(tenant), _) => {
+            let requests = query::tenant_requests(state, tenant, PinRequestKey::Cid(*cid))?;
+            requests
+                .into_iter()
+                .map(|request| request.claim.spec.metadata)
+                .collect()
+        }
+    };
+    // A raise can lift the size limit.
+    let conflicts = metadata
+        .iter()
+        .filter(|(key, _)| *key != MAX_SIZE_KEY)
+        .filter_map(|(key, value)| {
+            let kept = present.iter().find_map(|other| other.get(key))?;
+            let has_returned = present.iter().any(|other| other.get(key) == Some(value));
+            (!has_returned)
+                .then(|| format!("{cid} keeps {key}={kept}; the removed pin had {key}={value}"))
+        });
+    Ok(conflicts.collect())
 }
 
 impl Restore {
@@ -209,11 +239,15 @@ impl Restore {
             }
         }
         self.cluster.wait_for_latest_writes().await?;
-        let cids = Vec::from_iter(restored.iter().map(|row| row.claim.spec.cid));
-        let pins = self
-            .cluster
-            .read_state(move |state| query::pins_by_cid(state, &cids))
-            .await?;
+        let read = move |state: &dyn StateRead| {
+            let cids = Vec::from_iter(restored.iter().map(|row| row.claim.spec.cid));
+            let conflicts = restored.iter().map(|row| conflicts_of(state, row));
+            let conflicts = conflicts.collect::<Result<Vec<_>, _>>()?.concat();
+            Ok((query::pins_by_cid(state, &cids)?, conflicts, restored))
+        };
+        let (pins, conflicts, restored) = self.cluster.read_state(read).await?;
+        self.report.conflicts.extend(conflicts);
+        self.report.conflicts.truncate(LISTED_MAX);
         let mut ended = Vec::new();
         for (row, pin) in restored.into_iter().zip(pins) {
             let Some(pin) = pin.filter(|pin| pin.spec.holders() != Holders::NoPeer) else {
