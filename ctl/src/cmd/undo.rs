@@ -183,13 +183,12 @@ impl Undo<'_> {
         }
     }
 
-    /// Precedes each removal. Fails only if that would also wait in vain.
+    /// Precedes each removal.
     async fn lacks_trash(&self) -> Result<bool, Error> {
         self.context.removal_starts.notify_one();
-        let ask = async || match self.context.client.trash_info().await {
-            Ok(info) => Ok(!info.is_some_and(|info| info.enabled)),
-            Err(error @ (Error::Connect { .. } | Error::Timeout(_))) => Err(error),
-            Err(_) => Ok(false),
+        let ask = async || {
+            let info = self.context.client.trash_info().await?;
+            Ok(!info.is_some_and(|info| info.enabled))
         };
         self.lacks_trash.get_or_try_init(ask).await.copied()
     }
@@ -202,7 +201,12 @@ impl Undo<'_> {
         // The future would otherwise have the size of two requests.
         let request = Box::pin(request);
         async {
-            Box::pin(self.lacks_trash()).await?;
+            // The removal would wait in vain, too. Other errors, such as a missing right, do not concern it.
+            if let Err(error @ (Error::Connect { .. } | Error::Timeout(_))) =
+                Box::pin(self.lacks_trash()).await
+            {
+                return Err(error);
+            }
             self.is_due.store(true, Relaxed);
             request
                 .await
@@ -215,9 +219,15 @@ impl Undo<'_> {
         (self.is_confirmed, self.is_due) = (true, true.into());
         match self.print_from_trash(cid).await {
             Ok(()) => {}
-            Err(Error::Api { code: 403, .. }) => eprintln!(
-                "note: this login cannot use the trash, which keeps removed content for 7 days"
-            ),
+            Err(Error::Api { code: 403, .. }) => {
+                let rows = match is_continued(self.reason) {
+                    true => format!("--reason {}", name_of(self.reason)),
+                    false => self.own_rows(),
+                };
+                eprintln!(
+                    "note: this login cannot use the trash; the owner finds removed content with `ipfs-cluster-ctl trash ls {rows}`"
+                );
+            }
             Err(_) => return,
         }
         self.is_due = false.into();

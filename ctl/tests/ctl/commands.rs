@@ -602,6 +602,28 @@ fn unknown_unpin_without_trash_has_no_undo() {
 }
 
 #[test]
+fn failed_lookup_prevents_removal_without_undo() {
+    let failed = |route| {
+        (
+            route,
+            "500 Failed",
+            r#"{"code":500,"message":"failed"}"#.to_owned(),
+        )
+    };
+    let server = StubServer::start(vec![failed("GET /trash/info"), failed("GET /sites")]);
+    for args in [&["pin", "rm", CID, OTHER][..], &["site", "rm", "a.test"]] {
+        let run = server.run(args);
+        assert!(run.code == 2 && !run.err.contains("undo"), "{run:?}");
+    }
+    assert!(
+        server
+            .requests()
+            .iter()
+            .all(|line| line.starts_with("GET "))
+    );
+}
+
+#[test]
 fn terminated_unpin_has_an_undo() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let host = listener.local_addr().unwrap().to_string();

@@ -406,7 +406,11 @@ impl CommandContext {
         preview: Option<&str>,
         unpin: bool,
     ) -> Result<(), Error> {
-        let site = self.client.site(host).await.ok();
+        let site = match self.client.site(host).await {
+            // The removal reports these itself.
+            Err(Error::Api { code: ..500, .. }) => None,
+            found => Some(found?),
+        };
         // Previews always lose their pins.
         let unpins = unpin
             || preview.is_some()

@@ -215,11 +215,11 @@ export async function restoreTrash({ cids, ...times }, onProgress) {
   const groups = Array.from({ length: Math.ceil(cids.length / QUERY_CIDS) }, (_, i) => cids.slice(i * QUERY_CIDS, (i + 1) * QUERY_CIDS).join());
   const { done, error } = await each(groups, (group) => changeTrash('/trash/restore', { ...times, cids: group }));
   if (error) throw error;
-  const sum = (/** @type {Exclude<keyof TrashReport, 'errors' | 'missing_cids' | 'unknown_cids' | 'warning'>} */ key) => done.reduce((n, report) => n + report[key], 0);
+  const sum = (/** @type {Exclude<keyof TrashReport, 'errors' | 'missing_cids' | 'unknown_cids' | 'conflicts' | 'warning'>} */ key) => done.reduce((n, report) => n + report[key], 0);
   return {
     rows: sum('rows'), without_expiry: sum('without_expiry'), failed: sum('failed'), stored: sum('stored'), missing: sum('missing'),
     errors: done.flatMap((report) => report.errors), missing_cids: done.flatMap((report) => report.missing_cids),
-    unknown_cids: done.flatMap((report) => report.unknown_cids ?? []),
+    unknown_cids: done.flatMap((report) => report.unknown_cids ?? []), conflicts: done.flatMap((report) => report.conflicts ?? []),
   };
 }
 

@@ -266,7 +266,7 @@ fn raised_by_upload(
 }
 
 /// Returns whether a key in the metadata decides where a pin is, or which list removes it.
-fn is_controlling(key: &str) -> bool {
+pub(in crate::cluster) fn is_controlling(key: &str) -> bool {
     key.starts_with("placement-") || key.starts_with("sync-")
 }
 

@@ -12,8 +12,9 @@ use ipfs_cluster_protocol::{
     },
     claim::Owner,
     id::{Cid, PinSeq, Rev},
+    other_names::is_name_key,
     pin::{Holders, PinPhase, PinSpec},
-    placement::{MAX_SIZE_KEY, RULES_KEY},
+    placement::RULES_KEY,
     records::share::Share,
     request::PinRequestKey,
     rpc::{Peers, TenantWrite, WriteRequest},
@@ -28,7 +29,9 @@ use roaring::RoaringTreemap;
 use tokio::time::{Instant, sleep};
 
 use super::{Members, Rows};
-use crate::cluster::{BulkOptions, Cluster, ClusterError, ItemStream, PinChange};
+use crate::cluster::{
+    BulkOptions, Cluster, ClusterError, ItemStream, PinChange, leader::decision::is_controlling,
+};
 
 /// Time without a further copy after which the remaining content counts as missing.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -96,7 +99,7 @@ impl Cluster {
     }
 }
 
-/// Describes the metadata of a restored row for which its owner already had other values.
+/// Describes the metadata of a restored row that the present pin of its owner has not taken.
 fn conflicts_of(state: &dyn StateRead, row: &TrashRow) -> Result<Vec<String>, StoreError> {
     let PinSpec { cid, metadata, .. } = &row.claim.spec;
     let present: Vec<_> = match (&row.tenant, &row.claim.owner) {
@@ -113,17 +116,16 @@ fn conflicts_of(state: &dyn StateRead, row: &TrashRow) -> Result<Vec<String>, St
                 .collect()
         }
     };
-    // A raise can lift the size limit.
-    let conflicts = metadata
-        .iter()
-        .filter(|(key, _)| *key != MAX_SIZE_KEY)
-        .filter_map(|(key, value)| {
-            let kept = present.iter().find_map(|other| other.get(key))?;
-            let has_returned = present.iter().any(|other| other.get(key) == Some(value));
-            (!has_returned)
-                .then(|| format!("{cid} keeps {key}={kept}; the removed pin had {key}={value}"))
-        });
-    Ok(conflicts.collect())
+    let is_label = |key: &str| !present.is_empty() && !is_controlling(key) && !is_name_key(key);
+    let lost = metadata.iter().filter(|(key, value)| {
+        is_label(key) && !present.iter().any(|other| other.get(*key) == Some(value))
+    });
+    let describe =
+        |(key, value): (&String, &String)| match present.iter().find_map(|other| other.get(key)) {
+            Some(kept) => format!("{cid} keeps {key}={kept}; the removed pin had {key}={value}"),
+            None => format!("{cid} has too much metadata; the removed pin also had {key}={value}"),
+        };
+    Ok(lost.map(describe).collect())
 }
 
 impl Restore {
