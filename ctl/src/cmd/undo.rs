@@ -257,6 +257,9 @@ impl Undo<'_> {
                 has_versions = true;
             }
         }
+        if is_empty && self.is_printed.load(Relaxed) {
+            eprintln!("note: no pin of this command has gone to the trash so far");
+        }
         if !is_empty && info.has_quota {
             eprintln!("{QUOTA_NOTE}");
         }
