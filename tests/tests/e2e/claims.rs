@@ -427,7 +427,12 @@ fn raising_upload_weakens_no_pin() {
             })
             .await;
             let cid = add(peer, query, b"content").await;
-            let mut pin = get(peer, &format!("/allocations/{cid}")).await;
+            // A follower can respond to an upload before it has applied the pin.
+            let mut pin = get(
+                peer,
+                &format!("/allocations/{cid}?consistency=linearizable"),
+            )
+            .await;
             pin["timestamp"].take();
             let holders: Vec<String> = serde_json::from_value(pin["allocations"].take()).unwrap();
             (pin, holders)

@@ -454,7 +454,7 @@ fn versions_from_the_trash_fit_into_their_former_quota() {
             alice
                 .run(peer, "folder rm photos")
                 .1
-                .contains("--reason folder")
+                .contains("trash restore --removal")
         );
         alice.ctl(peer, "trash restore --all");
         assert_eq!(used_bytes(&alice, peer).await, before);
