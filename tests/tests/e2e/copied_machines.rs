@@ -315,6 +315,28 @@ fn snapshot_before_a_join_removes_no_member() {
     });
 }
 
+/// Adds new content until the clone is its only holder.
+///
+/// Until the connections of the frozen original time out, they get a part of the gossip, and the clone can count as down.
+async fn add_on(clone: &Peer, id: &str) -> (String, Vec<u8>) {
+    let path = format!("/add?local=true&replication=1&user-allocations={id}");
+    wait_until(
+        "an upload to the clone",
+        Duration::from_secs(90),
+        || async {
+            let content = random_bytes(100);
+            let response = http::ok(http::upload(clone.rest_port(), &path, &content).await)?;
+            match response.items().unwrap().last() {
+                Some(added) if added["allocations"] == serde_json::json!([id]) => {
+                    Ok((added["cid"].as_str().unwrap().to_owned(), content))
+                }
+                _ => Err(format!("{response:?}")),
+            }
+        },
+    )
+    .await
+}
+
 #[test]
 fn clone_stops_when_frozen_original_continues() {
     run_test(async {
@@ -334,11 +356,7 @@ fn clone_stops_when_frozen_original_continues() {
         .await;
         clone.wait_ready().await;
         until_writable(&clone).await;
-        // An upload needs metrics, which can reach the clone later than the log does.
-        clone
-            .wait_for_ctl(&["health", "metrics", "freespace"], &crate::id(&cluster, 0))
-            .await;
-        let cid = add(&clone, "local=true&replication=1", b"only on the clone").await;
+        let (cid, content) = add_on(&clone, &crate::id(&cluster, 2)).await;
         signal(&cluster.peers[2], "-CONT");
         assert_eq!(clone.wait_for_exit().await, Some(1));
         assert!(clone.log_tail().contains("keep the old directory"));
@@ -363,7 +381,7 @@ fn clone_stops_when_frozen_original_continues() {
         let address = cluster.address(0);
         cluster.peers[new].spawn(&[address]);
         cluster.peers[new].wait_ready().await;
-        assert_eq!(cat(&cluster.peers[0], &cid).await, b"only on the clone");
+        assert_eq!(cat(&cluster.peers[0], &cid).await, content);
         cluster.peers[0].ctl(&["recover", &cid]);
         cluster.wait_for_status(0, &cid, "pinned", 1).await;
         write(&cluster, 2, 4).await;
