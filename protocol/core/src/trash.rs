@@ -97,6 +97,7 @@ impl Removal {
                     | ClaimCommand::EndPreview { .. }
                     | ClaimCommand::EndVersion(..) => Self::Site,
                     ClaimCommand::Deploy(_)
+                    | ClaimCommand::Retain(..)
                     | ClaimCommand::ExpireVersions(..)
                     | ClaimCommand::Tree(_, TreeCommand::SetRoot(_)) => Self::Keep,
                     ClaimCommand::Salvage(_) => Self::Interrupted,
@@ -146,7 +147,7 @@ pub struct Remover {
     /// Time by the clocks of the members. One wrong clock can have moved the log time for good.
     #[serde(rename = "t")]
     pub at: Timestamp,
-    /// Absent if the client has sent none, and for the cluster itself.
+    /// Absent if the client has sent none, and for removals that no client has begun.
     #[serde(rename = "i", default, skip_serializing_if = "Option::is_none")]
     pub id: Option<RemovalId>,
     /// Whether an unpin ends no version of a website. Never set in a row.

@@ -6,6 +6,7 @@
 //! | `d` | [`Disposals`] |
 //! | `r`, tenant, row ID | [`TrashRow`] |
 //! | `s`, tenant | [`TrashSize`] |
+//! | `u`, kind and name of a folder or a tenant | [`RemovalId`] of its unfinished removal |
 //!
 //! The operator is the last tenant in this order, so a scan also finds rows that pass to the operator.
 
@@ -28,8 +29,8 @@ use crate::{
     other_names::UnpinScope,
     time::Timestamp,
     trash::{
-        Disposal, Disposals, ROWS_MAX, ROWS_PER_COMMAND, Removal, Remover, RowId, TrashRow,
-        TrashSize,
+        Disposal, Disposals, ROWS_MAX, ROWS_PER_COMMAND, Removal, RemovalId, Remover, RowId,
+        TrashRow, TrashSize,
     },
 };
 
@@ -187,6 +188,42 @@ pub fn is_overfull(read: &dyn StateRead, tenant: Option<&str>) -> Result<bool, S
     Ok(rows > ROWS_MAX || rows > 1 && exceeds)
 }
 
+/// Subject of a removal that later commands finish, also those of the leader.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Unfinished<'a> {
+    /// The versions that the retention of the folder with this key does not keep.
+    Versions(&'a str),
+    Tenant(&'a str),
+}
+
+impl<'a> Unfinished<'a> {
+    fn key(self) -> Vec<u8> {
+        match self {
+            Self::Versions(key) => [b"uv", key.as_bytes()].concat(),
+            Self::Tenant(name) => [b"ut", name.as_bytes()].concat(),
+        }
+    }
+
+    fn of_key(key: &'a [u8]) -> Option<Self> {
+        match key {
+            [b'u', b'v', key @ ..] => str::from_utf8(key).ok().map(Self::Versions),
+            [b'u', b't', name @ ..] => str::from_utf8(name).ok().map(Self::Tenant),
+            _ => None,
+        }
+    }
+
+    fn exists(self, read: &dyn StateRead) -> Result<bool, StoreError> {
+        Ok(match self {
+            Self::Versions(key) => query::site(read, key)?.is_some(),
+            Self::Tenant(name) => query::tenant(read, name)?.is_some(),
+        })
+    }
+
+    fn id(self, read: &dyn StateRead) -> Result<Option<RemovalId>, StoreError> {
+        rows::load(read, Table::Trash, &self.key())
+    }
+}
+
 /// Command whose ended claims leave rows.
 #[derive(Debug)]
 pub(crate) struct Removing {
@@ -233,6 +270,32 @@ impl CommandContext<'_> {
 
     pub(crate) fn removal(&self) -> Option<Removal> {
         Some(self.effects.removing.as_ref()?.reason)
+    }
+
+    /// Records whether later commands finish the removal of this one, and so get its ID.
+    pub(crate) fn set_unfinished(
+        &mut self,
+        subject: Unfinished<'_>,
+        is_unfinished: bool,
+    ) -> Result<(), StoreError> {
+        let removing = self.effects.removing.as_ref().filter(|_| is_unfinished);
+        match removing.and_then(|removing| removing.remover.id) {
+            Some(id) => self
+                .tx
+                .put(Table::Trash, &subject.key(), &ROW_FORMAT.encode(&id)),
+            None if self.has_trash() && subject.id(self.tx)?.is_some() => {
+                self.tx.delete(Table::Trash, &subject.key())
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Gives this command the ID of the removal that it continues.
+    pub(crate) fn continue_removal(&mut self, subject: Unfinished<'_>) -> Result<(), StoreError> {
+        if let Some(Removing { remover, .. }) = &mut self.effects.removing {
+            remover.id = subject.id(self.tx)?.or(remover.id);
+        }
+        Ok(())
     }
 
     /// Returns the limits that the sender of an unpin has set.
@@ -433,6 +496,11 @@ pub(crate) fn check_trash(read: &dyn StateRead) -> Result<(), StateViolation> {
                 size.bytes = size.bytes.saturating_add(row.counted_bytes());
             }
             expected.insert(index_key(&row), key);
+        } else if let Some(subject) = Unfinished::of_key(&key) {
+            if !subject.exists(read)? {
+                let text = format!("the removal of {subject:?} has outlived its subject");
+                return Err(StateViolation::System(text));
+            }
         } else if key != b"d" {
             found.insert(key, value);
         }

@@ -9,6 +9,7 @@ use ipfs_cluster_protocol::{
     id::PeerId,
     rpc::WriteError,
     state::query,
+    trash::RemovalId,
 };
 use ipfs_cluster_runtime::net::{PeerStream, Protocol};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -37,12 +38,13 @@ enum Request {
     Edit(Box<Submission>),
 }
 
-/// Request with the limits and the name of its client.
+/// Request with the limits, the name and the removal ID of its client.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Forwarded {
     tenant: Option<String>,
     site: Option<String>,
     by: Option<String>,
+    removal: Option<RemovalId>,
     request: Request,
 }
 
@@ -65,7 +67,7 @@ impl Forwarded {
             tenant: self.tenant,
             site: self.site,
         });
-        cluster.2.user = self.by.map(Into::into);
+        (cluster.2.user, cluster.2.removal) = (self.by.map(Into::into), self.removal);
         Box::pin(async move {
             let sent = match self.request {
                 Request::Step(id, step) => {
@@ -104,6 +106,7 @@ impl Cluster {
                 tenant,
                 site,
                 by,
+                removal: self.2.removal,
                 request,
             }
             .into(),

@@ -15,8 +15,11 @@ use crate::{
         version::Version,
     },
     site::Site,
-    state::{apply::CommandError, pin_commands::CommandContext, query, tx::StoreError},
+    state::{
+        apply::CommandError, pin_commands::CommandContext, query, trash::Unfinished, tx::StoreError,
+    },
     time::Timestamp,
+    trash::Removal,
     tree::is_tree,
 };
 
@@ -141,13 +144,19 @@ impl CommandContext<'_> {
         }))
     }
 
-    pub(super) fn schedule_expiry(&self, folder: &mut Site) -> Result<(), StoreError> {
-        folder.history.next_expiry = self.next_to_expire(folder)?.map(|(_, end)| end);
-        Ok(())
+    pub(super) fn schedule_expiry(&mut self, folder: &mut Site) -> Result<(), StoreError> {
+        let next = self.next_to_expire(folder)?.map(|(_, end)| end);
+        folder.history.next_expiry = next;
+        let is_due = next.is_some_and(|at| at <= self.log_time);
+        // The removal of a single version has not made the others due.
+        if is_due && self.removal() != Some(Removal::Keep) {
+            return Ok(());
+        }
+        self.set_unfinished(Unfinished::Versions(&folder.host), is_due)
     }
 
     /// Like [`Self::schedule_expiry`], unless a restore has suspended the expiry.
-    fn reschedule_expiry(&self, folder: &mut Site) -> Result<(), StoreError> {
+    fn reschedule_expiry(&mut self, folder: &mut Site) -> Result<(), StoreError> {
         match folder.history.next_expiry {
             Some(_) => self.schedule_expiry(folder),
             None => Ok(()),
@@ -189,6 +198,7 @@ impl CommandContext<'_> {
         if folder.target != newest || folder.history.next_expiry.is_none() {
             return Ok(());
         }
+        self.continue_removal(Unfinished::Versions(key))?;
         for _ in 0..EXPIRED_VERSIONS_MAX {
             match self.next_to_expire(&folder)? {
                 Some((version, end)) if end <= now.min(self.log_time) => {

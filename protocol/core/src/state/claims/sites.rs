@@ -23,6 +23,7 @@ use crate::{
         apply::CommandError,
         pin_commands::CommandContext,
         query, rows,
+        trash::Unfinished,
         tx::{StoreError, Table},
     },
 };
@@ -360,6 +361,7 @@ impl CommandContext<'_> {
             self.change_claims(&cid, ClaimChange::new([claim.owner], own))?;
         }
         self.end_owner(&Owner::Files(host.to_owned(), 0))?;
+        self.set_unfinished(Unfinished::Versions(host), false)?;
         for version in query::oldest_versions(self.tx, host, usize::MAX)? {
             self.tx
                 .delete(Table::Version, &version_key(host, version.number))?;

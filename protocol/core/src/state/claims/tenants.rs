@@ -14,7 +14,7 @@ use crate::{
     name::{Name, NameChange, split_label},
     records::{Changes, CommandError, RecordChange},
     site::target_root,
-    state::{pin_commands::CommandContext, query, tx::StoreError},
+    state::{pin_commands::CommandContext, query, trash::Unfinished, tx::StoreError},
     tenant::{self, Lease, Refusal, Tenant, TenantAction, TenantState, Usage},
 };
 
@@ -292,7 +292,10 @@ impl CommandContext<'_> {
         for token in LimitedToken::of(self.tx, Some(&name))? {
             self.effects.records.remove(self.tx, &token)?;
         }
-        if self.remove_content(&name)? && self.inherit_trash(&name)? {
+        self.continue_removal(Unfinished::Tenant(&name))?;
+        let is_done = self.remove_content(&name)? && self.inherit_trash(&name)?;
+        self.set_unfinished(Unfinished::Tenant(&name), !is_done)?;
+        if is_done {
             for lease in query::leases(self.tx)?
                 .into_iter()
                 .filter(|lease| lease.tenant == name)

@@ -7,6 +7,7 @@ use proptest::{collection::vec, prelude::*};
 use super::{
     TestState, at_level, cid, peer, target,
     tenants::{act, release, request, set, sized},
+    trash::{rows, with_id},
 };
 use crate::{
     claim::{ClaimCommand, Deployment},
@@ -122,7 +123,7 @@ fn versions_after(state: &mut TestState, commands: Vec<Command>, newest: u8) -> 
 pub(super) fn any_commands(now: u64) -> impl Strategy<Value = Vec<Command>> {
     (0..19, 1..4_u8, 0..3_u8).prop_map(move |(kind, n, other)| match kind {
         0..=3 => save(n, other == 0),
-        4 => vec![retain(other.into(), (n - 1).into())],
+        4 => vec![with_id(1, retain(other.into(), (n - 1).into()))],
         5 | 6 => vec![expire(n, now)],
         7 => vec![lease(n, other.into())],
         8 => {
@@ -188,6 +189,28 @@ fn age_counts_from_the_replacement_and_spares_the_newest_version() {
     assert_eq!(versions_after(state, vec![retain(2, 100)], 3), [2, 3]);
     assert_eq!(versions_after(state, vec![retain(0, 100)], 3), [3]);
     assert_eq!(bytes(state), 30);
+}
+
+#[test]
+fn versions_end_with_the_id_that_made_them_due() {
+    let state = &mut with_quota(400);
+    versions_after(state, (1..=4).flat_map(|n| save(n, false)).collect(), 4);
+    let shorten = vec![with_id(1, retain(2, 0)), with_id(2, end_version(3))];
+    assert_eq!(versions_after(state, shorten, 4), [2, 4]);
+    let mut next = save(5, false);
+    next[1] = with_id(3, next[1].clone());
+    assert_eq!(versions_after(state, next, 5), [4, 5]);
+    assert_eq!(
+        versions_after(state, vec![with_id(4, retain(0, 100))], 5),
+        [4, 5]
+    );
+    state.clock += 200_000;
+    assert_eq!(versions_after(state, vec![], 5), [5]);
+    let ids = Vec::from_iter(rows(state, Some("a")).iter().map(|row| row.remover.id));
+    assert_eq!(
+        ids,
+        [Some(2), Some(1), Some(3), None].map(|id| id.map(Into::into))
+    );
 }
 
 #[test]

@@ -6,12 +6,12 @@ use proptest::prelude::*;
 
 use super::{
     TestState, at_level, cid, first_members, name_key, name_record, named, owners, peer, spec,
-    tables, target, transfer::import,
+    tables, target, transfer::import, trash::with_id,
 };
 use crate::{
     claim::{ClaimCommand, Deployment, Owner},
     codec::encoded_len,
-    command::{Command, IfRev, LEVEL_CLAIMS, LEVEL_TENANTS, Outcome, Rejection},
+    command::{Command, IfRev, LEVEL_CLAIMS, LEVEL_TENANTS, LEVEL_TRASH, Outcome, Rejection},
     id::PinSeq,
     limits::TENANT_REQUESTS_PER_PIN_MAX,
     name::NameChange,
@@ -22,6 +22,7 @@ use crate::{
         Table,
         query::{self, PinOrder},
         tests::unpin,
+        trash,
     },
     tenant::{
         Refusal, Tenant, TenantAction, TenantChange, TenantSettings, TenantState, Usage, WantedPin,
@@ -403,15 +404,8 @@ fn sites_and_names_stay_with_their_tenant() {
     );
 }
 
-#[test]
-fn removal_needs_purge_and_leaves_no_row() {
-    let mut cluster = at_level(3, LEVEL_TENANTS);
-    cluster.pin(spec(1, 1, 1), &[1]);
-    cluster.apply_ok(set("a", |_| {}));
-    cluster.apply_ok(pin("a", 1, 5));
-    cluster.apply_ok(deploy("a", "a.org", 1));
-    let remove = |purge| act("a", TenantAction::Remove { purge });
-    assert!(refusal(&mut cluster, remove(false)).contains("pins: 2, sites: 1, names: 0"));
+/// Gives tenant `a` more claims than one command removes.
+fn add_many_requests(cluster: &mut TestState) {
     // One entry for each CID, because the invariants take long.
     for n in 2..20 {
         let ids = (0..TENANT_REQUESTS_PER_PIN_MAX as u64).map(|id| u64::from(n) << 8 | id);
@@ -425,6 +419,18 @@ fn removal_needs_purge_and_leaves_no_row() {
             .collect();
         cluster.entry(commands);
     }
+}
+
+#[test]
+fn removal_needs_purge_and_leaves_no_row() {
+    let mut cluster = at_level(3, LEVEL_TENANTS);
+    cluster.pin(spec(1, 1, 1), &[1]);
+    cluster.apply_ok(set("a", |_| {}));
+    cluster.apply_ok(pin("a", 1, 5));
+    cluster.apply_ok(deploy("a", "a.org", 1));
+    let remove = |purge| act("a", TenantAction::Remove { purge });
+    assert!(refusal(&mut cluster, remove(false)).contains("pins: 2, sites: 1, names: 0"));
+    add_many_requests(&mut cluster);
     assert!(
         refusal(&mut cluster, request("a", sized(2, 1), Some(1), None))
             .contains("at most 64 requests")
@@ -453,6 +459,19 @@ fn removal_needs_purge_and_leaves_no_row() {
     cluster.apply_ok(pin("a", 2, 1));
     cluster.apply_ok(act("a", TenantAction::ContinueRemoval));
     assert_eq!(usage(&cluster, "a"), (1, 1, 0));
+}
+
+#[test]
+fn continued_removal_keeps_its_id() {
+    let mut cluster = at_level(3, LEVEL_TRASH);
+    cluster.apply_ok(set("a", |_| {}));
+    add_many_requests(&mut cluster);
+    cluster.apply_ok(with_id(7, act("a", TenantAction::Remove { purge: true })));
+    let first = trash::size(&cluster.model, None).unwrap().rows;
+    cluster.apply_ok(act("a", TenantAction::ContinueRemoval));
+    let rows = trash::Scan::all().page(&cluster.model, 2000).unwrap();
+    assert!(rows.len() as u64 > first);
+    assert!(rows.iter().all(|row| row.remover.id == Some(7.into())));
 }
 
 #[test]

@@ -65,6 +65,14 @@ fn by_ann(at: u64, command: Command) -> Command {
     )
 }
 
+pub(super) fn with_id(id: u64, command: Command) -> Command {
+    let remover = Remover {
+        id: Some(id.into()),
+        ..Remover::default()
+    };
+    Command::Removal(remover, command.into())
+}
+
 /// Draws a command of [`LEVEL_TRASH`] or later.
 pub(super) fn any_command(state: &TestState) -> impl Strategy<Value = Command> + use<> {
     let (all, now) = (Scan::all().page(&state.model, 3).unwrap(), state.clock);
