@@ -35,7 +35,7 @@ use crate::{
 };
 
 const NOTES: &str = "\
-Exits with 4 if one of several CIDs is not in the trash, or if no peer confirms the content of a restored pin.";
+Exits with 4 if one of several CIDs is not in the trash, if a name or metadata does not return, or if no peer confirms the content of a restored pin.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TrashArgs {
@@ -98,7 +98,7 @@ pub(crate) struct RowFlags {
     removal: Option<RemovalId>,
 }
 
-pub(super) fn name_of(reason: Removal) -> String {
+fn name_of(reason: Removal) -> String {
     format!("{reason:?}").to_lowercase()
 }
 
@@ -335,6 +335,16 @@ impl CommandContext {
         for conflict in &report.conflicts {
             eprintln!("warning: {}", printable(conflict));
         }
+        if report.incomplete > 0 {
+            eprintln!(
+                "warning: the trash keeps {} with names or metadata that did not return; `{} --json trash ls` shows all of these",
+                counted(report.incomplete, "restored pin"),
+                self.program
+            );
+            eprintln!(
+                "next: change such a pin with `pin set`, and restore it again; or give up its row with `trash empty CID`"
+            );
+        }
         if report.without_expiry > 0 {
             eprintln!(
                 "{} had expired or had less than a minute left, and returned without an expiry",
@@ -351,7 +361,10 @@ impl CommandContext {
         let exit = report_unknown(&report);
         Ok(match report {
             TrashReport { failed: 1.., .. } => ExitReason::ServerError,
-            TrashReport { missing: 1.., .. } => ExitReason::ProblemFound,
+            TrashReport { missing: 1.., .. }
+            | TrashReport {
+                incomplete: 1.., ..
+            } => ExitReason::ProblemFound,
             _ => exit,
         })
     }
@@ -390,7 +403,13 @@ impl CommandContext {
         if !report.warning.is_empty() {
             eprintln!("warning: {}", printable(&report.warning));
         }
-        let exit = report_unknown(&report);
+        let mut exit = report_unknown(&report);
+        if let (0, id) = (report.rows, query.get("removal"))
+            && !id.is_empty()
+        {
+            eprintln!("warning: the trash has no such pin of removal {id}");
+            exit = ExitReason::ProblemFound;
+        }
         self.note_tenants().await;
         Ok(exit)
     }

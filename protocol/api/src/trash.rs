@@ -26,7 +26,7 @@ pub const LISTED_MAX: usize = 100;
 pub struct TrashInfo {
     /// Whether removals leave rows. False until all peers run version 0.5.0 or later.
     pub enabled: bool,
-    /// Whether the quotas of a tenant limit this trash.
+    /// Whether this is the trash of a tenant that has a quota for its size, or has filled half of that for its pins.
     pub has_quota: bool,
     /// First 100 tenants with rows, for the operator.
     pub tenants: Vec<String>,
@@ -79,7 +79,10 @@ pub struct TrashReport {
     pub missing: u64,
     /// First 100 of these pins.
     pub missing_cids: Vec<Cid>,
-    /// First 100 values of metadata that have not returned, because their pin has other ones.
+    /// Number of the restored rows that stay in the trash, because their pin has not taken all names and metadata.
+    #[serde(default)]
+    pub incomplete: u64,
+    /// First 100 of these names and values.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conflicts: Vec<String>,
     /// Selected CIDs without a matching row.

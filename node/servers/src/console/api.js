@@ -217,7 +217,7 @@ export async function restoreTrash({ cids, ...times }, onProgress) {
   if (error) throw error;
   const sum = (/** @type {Exclude<keyof TrashReport, 'errors' | 'missing_cids' | 'unknown_cids' | 'conflicts' | 'warning'>} */ key) => done.reduce((n, report) => n + report[key], 0);
   return {
-    rows: sum('rows'), without_expiry: sum('without_expiry'), failed: sum('failed'), stored: sum('stored'), missing: sum('missing'),
+    rows: sum('rows'), without_expiry: sum('without_expiry'), failed: sum('failed'), stored: sum('stored'), missing: sum('missing'), incomplete: sum('incomplete'),
     errors: done.flatMap((report) => report.errors), missing_cids: done.flatMap((report) => report.missing_cids),
     unknown_cids: done.flatMap((report) => report.unknown_cids ?? []), conflicts: done.flatMap((report) => report.conflicts ?? []),
   };

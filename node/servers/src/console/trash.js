@@ -60,15 +60,15 @@ export const undoText = ({ enabled }, how) => enabled ? html`<p>${how}</p>`
 const progressText = ({ rows }) => `${count(rows, 'entry', 'entries')} restored so far. Keep this tab open while the peers check the content.`;
 
 /** @type {(report: TrashReport) => void} Shows the result of a restore. Missing content and errors stay until the user closes them. */
-function showResult({ rows, stored, missing, missing_cids: cids, failed, errors, without_expiry: lasting, unknown_cids: unknown = [], conflicts = [] }) {
+function showResult({ rows, stored, missing, missing_cids: cids, failed, errors, without_expiry: lasting, unknown_cids: unknown = [], incomplete, conflicts = [] }) {
   if (!rows && !failed) return notify('Nothing was restored: the trash has no such entries.', false, true);
   const summary = `${count(rows, 'entry', 'entries')} restored.${stored ? ` The content of ${count(stored, 'pin')} is stored.` : ''}${
     lasting ? ` ${count(lasting, 'pin')} had expired or had less than a minute left, and will not expire.` : ''}`;
-  if (!missing && !failed && !unknown.length && !conflicts.length) return notify(summary, false, lasting > 0);
+  if (!missing && !failed && !unknown.length && !incomplete) return notify(summary, false, lasting > 0);
   const content = html`<p>${summary}</p>
     ${missing > 0 && html`<p><b class="bad">No peer has confirmed the content of ${count(missing, 'pin')}.</b> The peers keep searching. If you have the files, add them again.</p>${firstOf(cids, missing)}`}
     ${failed > 0 && html`<p><b class="bad">${count(failed, 'entry stays', 'entries stay')} in the trash:</b></p>${firstOf(errors, failed)}`}
-    ${conflicts.length > 0 && html`<p><b class="bad">Some metadata has not returned:</b></p>${firstOf(conflicts, conflicts.length)}`}
+    ${incomplete > 0 && html`<p><b class="bad">${count(incomplete, 'entry stays', 'entries stay')} in the trash with names or metadata that have not returned.</b> The command <code>ipfs-cluster-ctl --json trash ls</code> shows all of them.</p>${firstOf(conflicts, conflicts.length)}`}
     ${unknown.length > 0 && html`<p><b class="bad">${count(unknown.length, 'CID is', 'CIDs are')} not in the trash:</b></p>${firstOf(unknown, unknown.length)}`}`;
   // The user can have opened another dialog during the restore.
   if (isDialogOpen()) return notify(content, false, true);

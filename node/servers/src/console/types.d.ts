@@ -54,7 +54,7 @@ interface BulkResult {
 interface PinChanges { name?: string; replication_factor_min?: number; replication_factor_max?: number; all_owners?: boolean }
 interface TrashInfo { enabled: boolean; rows: number; bytes: number; now: string }
 interface TrashEntry { cid: string; claim: PinOptions & { owner: Owner }; size: number; removed_at: string; removed_by: string; reason: string }
-interface TrashReport { rows: number; without_expiry: number; failed: number; errors: string[]; stored: number; missing: number; missing_cids: string[]; unknown_cids?: string[]; conflicts?: string[]; warning?: string }
+interface TrashReport { rows: number; without_expiry: number; failed: number; errors: string[]; stored: number; missing: number; missing_cids: string[]; unknown_cids?: string[]; incomplete: number; conflicts?: string[]; warning?: string }
 interface VerifyingPeer {
   id: string; name: string; state: string; error: string | null; requested_at: string | null; ended_at: string | null;
   total: number; bytes: number; copies: Record<string, number>; failures: { cid: string; name: string; error: string }[];

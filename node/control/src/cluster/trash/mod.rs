@@ -190,8 +190,10 @@ impl Cluster {
             Some(_) => Vec::new(),
             None => self.read_state(trash::owners).await?,
         };
+        let quotas = self.tenant().and_then(|name| self.find_tenant(name));
         Ok(TrashInfo {
-            has_quota: self.tenant().is_some(),
+            has_quota: quotas
+                .is_some_and(|own| own.max_size.is_some() || size.rows * 2 >= own.max_pins),
             tenants: owners.into_iter().flatten().take(LISTED_MAX).collect(),
             enabled: self.has_trash().await?,
             rows: size.rows,

@@ -1,6 +1,6 @@
 //! Brings back the claims in the trash through ordinary writes, and then finds out which content is still there.
 //!
-//! **Invariant:** a row leaves the trash only after its claim is committed. An interrupted restore can be repeated.
+//! **Invariant:** a row leaves the trash only after its claim is committed with all names and metadata. An interrupted restore can be repeated.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
@@ -99,33 +99,46 @@ impl Cluster {
     }
 }
 
-/// Describes the metadata of a restored row that the present pin of its owner has not taken.
+/// Requests, lists and parts return as such. In the trash of the operator, the content of other owners becomes its pin.
+fn restored_owner(row: &TrashRow) -> &Owner {
+    match &row.claim.owner {
+        owner @ (Owner::Request(_) | Owner::List(..) | Owner::Root(_)) => owner,
+        _ => &Owner::Operator,
+    }
+}
+
+/// Describes the names and the metadata of a restored row that the present pin of its owner has not taken.
 fn conflicts_of(state: &dyn StateRead, row: &TrashRow) -> Result<Vec<String>, StoreError> {
-    let PinSpec { cid, metadata, .. } = &row.claim.spec;
-    let present: Vec<_> = match (&row.tenant, &row.claim.owner) {
-        _ if metadata.is_empty() => Vec::new(),
-        (None, Owner::Request(_) | Owner::List(..) | Owner::Root(_)) => Vec::new(),
-        (None, _) => Vec::from_iter(
-            query::claim(state, cid, &Owner::Operator)?.map(|claim| claim.spec.metadata),
-        ),
-        (Some(tenant), _) => {
+    let spec @ PinSpec { cid, metadata, .. } = &row.claim.spec;
+    if row.part_of().is_some() || spec.name.is_empty() && metadata.is_empty() {
+        return Ok(Vec::new());
+    }
+    let present = match &row.tenant {
+        None => Vec::from_iter(query::claim(state, cid, restored_owner(row))?.map(|own| own.spec)),
+        Some(tenant) => {
             let requests = query::tenant_requests(state, tenant, PinRequestKey::Cid(*cid))?;
-            requests
-                .into_iter()
-                .map(|request| request.claim.spec.metadata)
-                .collect()
+            Vec::from_iter(requests.into_iter().map(|request| request.claim.spec))
         }
     };
-    let is_label = |key: &str| !present.is_empty() && !is_controlling(key) && !is_name_key(key);
-    let lost = metadata.iter().filter(|(key, value)| {
-        is_label(key) && !present.iter().any(|other| other.get(*key) == Some(value))
-    });
-    let describe =
-        |(key, value): (&String, &String)| match present.iter().find_map(|other| other.get(key)) {
+    // Another client has removed the pin again.
+    if present.is_empty() {
+        return Ok(Vec::new());
+    }
+    let names = spec
+        .names()
+        .filter(|name| !name.is_empty() && !present.iter().any(|own| own.has_name(name)))
+        .map(|name| format!("{cid} has not got its name {name} back"));
+    let values = metadata.iter().filter_map(|(key, value)| {
+        let mut kept = present.iter().filter_map(|own| own.metadata.get(key));
+        if is_controlling(key) || is_name_key(key) || kept.clone().any(|kept| kept == value) {
+            return None;
+        }
+        Some(match kept.next() {
             Some(kept) => format!("{cid} keeps {key}={kept}; the removed pin had {key}={value}"),
-            None => format!("{cid} has too much metadata; the removed pin also had {key}={value}"),
-        };
-    Ok(lost.map(describe).collect())
+            None => format!("{cid} has not got {key}={value} back"),
+        })
+    });
+    Ok(names.chain(values).collect())
 }
 
 impl Restore {
@@ -244,16 +257,18 @@ impl Restore {
         let read = move |state: &dyn StateRead| {
             let cids = Vec::from_iter(restored.iter().map(|row| row.claim.spec.cid));
             let conflicts = restored.iter().map(|row| conflicts_of(state, row));
-            let conflicts = conflicts.collect::<Result<Vec<_>, _>>()?.concat();
+            let conflicts = conflicts.collect::<Result<Vec<_>, _>>()?;
             Ok((query::pins_by_cid(state, &cids)?, conflicts, restored))
         };
         let (pins, conflicts, restored) = self.cluster.read_state(read).await?;
-        self.report.conflicts.extend(conflicts);
-        self.report.conflicts.truncate(LISTED_MAX);
         let mut ended = Vec::new();
-        for (row, pin) in restored.into_iter().zip(pins) {
+        for ((row, pin), conflicts) in restored.into_iter().zip(pins).zip(conflicts) {
+            let is_whole = conflicts.is_empty();
+            self.report.incomplete += u64::from(!is_whole);
+            self.report.conflicts.extend(conflicts);
+            self.report.conflicts.truncate(LISTED_MAX);
             let Some(pin) = pin.filter(|pin| pin.spec.holders() != Holders::NoPeer) else {
-                ended.push(row);
+                ended.extend(is_whole.then_some(row));
                 continue;
             };
             match row.part_of() {
@@ -263,6 +278,7 @@ impl Restore {
             self.unconfirmed.insert(pin.seq.0);
             self.rev = self.rev.max(pin.rev);
             match pin.spec.needs_size() && row.keeps_blocks() {
+                _ if !is_whole => {}
                 true => self.kept.push((pin.seq, row.id)),
                 false => ended.push(row),
             }
@@ -280,7 +296,6 @@ impl Restore {
             .is_some_and(|at| at <= self.cluster.now().plus_ms(60_000))
     }
 
-    /// Requests, lists and parts return as such. The content of other owners becomes a pin of the operator.
     async fn pin_for_operator(
         &self,
         rows: &[TrashRow],
@@ -297,15 +312,15 @@ impl Restore {
                 submitted_at: claim.since,
                 requests: Vec::new(),
             };
-            match claim.owner {
-                Owner::Request(_) | Owner::List(..) | Owner::Root(_) => changes.push(
-                    PinChange::RestoreClaims(SavedPin::new(pin, vec![claim]).into()),
-                ),
+            match restored_owner(row) {
                 // The raise gives a new pin of the same CID the name and the metadata that it lacks.
-                _ => changes.extend([
+                Owner::Operator => changes.extend([
                     PinChange::Restore(pin.into()),
                     PinChange::Raise(claim.spec.into()),
                 ]),
+                _ => changes.push(PinChange::RestoreClaims(
+                    SavedPin::new(pin, vec![claim]).into(),
+                )),
             }
             positions.resize(changes.len(), position);
         }
