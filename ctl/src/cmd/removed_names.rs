@@ -26,8 +26,10 @@ use ipfs_cluster_protocol::{
 use serde::Serialize;
 
 use super::{
-    CommandContext, cache_directory, item_counter, pin_set::CONCURRENT_EDITS, read_input,
-    undo::quoted,
+    CommandContext, cache_directory, item_counter,
+    pin_set::CONCURRENT_EDITS,
+    read_input,
+    undo::{quoted, require_printed},
 };
 use crate::{
     exit::{CommandError, ExitReason},
@@ -115,8 +117,8 @@ impl CommandContext {
         })
     }
 
-    /// Returns an empty list for the unpins of this command. With a bar, its undo appears above it before the first name goes.
-    pub(super) fn name_undo(&self, bar: Option<ProgressBar>) -> NameUndo {
+    /// Returns an empty list for the unpins of this command. Its undo appears above the bar.
+    pub(super) fn name_undo(&self, bar: ProgressBar) -> NameUndo {
         NameUndo {
             bar,
             client: self.client.clone(),
@@ -126,9 +128,9 @@ impl CommandContext {
     }
 }
 
-/// Names that a command removes. Prints their undo when it is dropped, so also after an error or an interruption.
+/// Names that a command removes.
 pub(super) struct NameUndo {
-    bar: Option<ProgressBar>,
+    bar: ProgressBar,
     client: Client,
     program: String,
     list: Mutex<List>,
@@ -138,17 +140,14 @@ pub(super) struct NameUndo {
 struct List {
     names: BTreeSet<RemovedName>,
     /// Exists from the first name on.
-    file: Option<io::Result<(PathBuf, File)>>,
+    file: Option<File>,
+    has_failed: bool,
 }
 
 impl NameUndo {
-    /// Awaits an unpin, after saving the names that a dry run of the same `lines` reports: its response may get lost.
+    /// Precedes the unpin of these lines, and saves the names that its dry run reports: its response may get lost.
     /// The restore of a name that has stayed changes nothing.
-    pub(super) async fn around<T>(
-        &self,
-        lines: Bytes,
-        unpin: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
+    pub(super) async fn announce(&self, lines: Bytes) -> Result<(), CommandError> {
         let mode = BulkMode {
             dry_run: true,
             ..BulkMode::default()
@@ -157,20 +156,12 @@ impl NameUndo {
             .client
             .change_pins(lines, &PinOptions::default(), mode)
             .await?;
-        let planned = self.add(plan.kept.iter().flat_map(|line| &line.removed_names));
-        let result = unpin.await;
-        if matches!(result, Err(Error::Api { code: ..500, .. })) {
-            let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
-            list.names.retain(|name| !planned.contains(name));
-        }
-        result
+        self.add(plan.kept.iter().flat_map(|line| &line.removed_names));
+        require_printed()
     }
 
-    /// Saves names, and returns the new ones.
-    pub(super) fn add<'a>(
-        &self,
-        names: impl IntoIterator<Item = &'a RemovedName>,
-    ) -> BTreeSet<RemovedName> {
+    /// Saves names in the list, or prints them if that fails.
+    pub(super) fn add<'a>(&self, names: impl IntoIterator<Item = &'a RemovedName>) {
         let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);
         let new = BTreeSet::from_iter(
             names
@@ -178,53 +169,42 @@ impl NameUndo {
                 .filter(|name| list.names.insert((*name).clone()))
                 .cloned(),
         );
-        if !new.is_empty()
-            && let Ok((_, file)) = list.file.get_or_insert_with(|| self.start_list())
-        {
-            let lines = String::from_iter(to_lines(&new).map(|line| line + "\n"));
-            if let Err(error) = file
-                .write_all(lines.as_bytes())
-                .and_then(|()| file.sync_data())
-            {
-                list.file = Some(Err(error));
-            }
+        if new.is_empty() {
+            return;
         }
-        new
-    }
-
-    fn start_list(&self) -> io::Result<(PathBuf, File)> {
-        let (path, file) = create_list()?;
-        if let Some(bar) = &self.bar {
-            bar.suspend(|| print_undo(&self.program, "names", &path));
-        }
-        Ok((path, file))
-    }
-}
-
-impl Drop for NameUndo {
-    fn drop(&mut self) {
-        let list = self.list.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let (program, names) = (&self.program, counted(count_names(&list.names), "name"));
-        match list.file.as_ref().filter(|_| !list.names.is_empty()) {
-            None => {}
-            Some(Ok(_)) if self.bar.is_some() => {}
-            Some(Ok((path, _))) => print_undo(program, &names, path),
-            Some(Err(error)) => {
+        let print = |names| to_lines(names).for_each(|line| eprintln!("{}", printable(&line)));
+        self.bar.suspend(|| {
+            if list.has_failed {
+                print(&new);
+            } else if let Err(error) = self.write(&mut list.file, &new) {
+                list.has_failed = true;
                 eprintln!(
                     "warning: the list for the undo was not written: {error}; set XDG_CACHE_HOME"
                 );
                 eprintln!(
-                    "undo for {names} of pins that stay: save these lines, and run `{program} trash restore --names FILE`"
+                    "undo for names of pins that stay: save the lines that start with {{, and run `{} trash restore --names FILE`",
+                    self.program
                 );
-                to_lines(&list.names).for_each(|line| eprintln!("{}", printable(&line)));
+                print(&list.names);
             }
-        }
+        });
     }
-}
 
-fn print_undo(program: &str, names: &str, list: &Path) {
-    let path = quoted(&list.to_string_lossy());
-    eprintln!("undo for {names} of pins that stay: {program} trash restore --names {path}");
+    fn write(&self, file: &mut Option<File>, names: &BTreeSet<RemovedName>) -> io::Result<()> {
+        let file = match file {
+            Some(file) => file,
+            None => {
+                let (path, created) = create_list()?;
+                let (program, path) = (&self.program, quoted(&path.to_string_lossy()));
+                eprintln!(
+                    "undo for names of pins that stay: {program} trash restore --names {path}"
+                );
+                file.insert(created)
+            }
+        };
+        file.write_all(String::from_iter(to_lines(names).map(|line| line + "\n")).as_bytes())?;
+        file.sync_data()
+    }
 }
 
 fn to_lines(names: &BTreeSet<RemovedName>) -> impl Iterator<Item = String> {

@@ -184,15 +184,12 @@ impl CommandContext {
         if purge && !is_confirmed {
             confirm_purge(&own.tenant().await?)?;
         }
-        let (undo, removal) = (
-            self.undo(Removal::Tenant),
-            self.client.remove_tenant(name, purge),
-        );
-        match purge {
-            true => undo.send(removal).await?,
-            false => removal.await?,
-        };
+        let undo = self.undo(Removal::Tenant);
         let bar = progress_bar("{spinner} {human_pos} pins left {elapsed}");
+        if purge {
+            undo.announce(&bar).await?;
+        }
+        self.client.remove_tenant(name, purge).await?;
         loop {
             match own.tenant().await {
                 Ok(tenant) if tenant.state == TenantState::Removing => {

@@ -1,6 +1,7 @@
 //! Tells how to bring back the pins that a command has moved to the trash.
 //!
-//! Each command has its own [`RemovalId`]. So its undo is known without a response, and restores no other removal.
+//! Each command has its own [`RemovalId`]. So its undo restores no other removal, and appears before the first request:
+//! neither a lost response nor `kill -9` can prevent it.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -17,19 +18,10 @@ use ipfs_cluster_protocol::{
     trash::{Removal, RemovalId},
 };
 use ipfs_cluster_runtime::stderr;
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    sync::{Notify, OnceCell},
-};
 
-use super::{
-    CommandContext,
-    trash::{QUOTA_NOTE, name_of},
-};
+use super::{CommandContext, trash::QUOTA_NOTE};
 use crate::{args::Global, exit::CommandError, output::table::printable};
 
-/// Tolerated difference between the clocks of the peers, in milliseconds.
-const CLOCK_OFFSET_MS: u64 = 10_000;
 /// Time before a command from which the trash is searched for its ID, in milliseconds.
 const SEARCH_MARGIN_MS: u64 = 60_000;
 const NO_TRASH_WARNING: &str =
@@ -97,47 +89,31 @@ pub(super) fn quoted(text: &str) -> String {
     format!("'{}'", printable(text).replace('\'', r"'\''"))
 }
 
-/// Waits for the signal with which `timeout` and service managers would end a removal without its undo.
-pub(super) async fn terminated(removal_starts: &Notify) -> std::io::Result<()> {
-    removal_starts.notified().await;
-    signal(SignalKind::terminate())?.recv().await;
-    Ok(())
+/// Fails unless the user can have got the printed undo.
+pub(super) fn require_printed() -> Result<(), CommandError> {
+    match stderr::has_failed() {
+        true => Err(CommandError::local(
+            "printing the undo",
+            "standard error has failed",
+        )),
+        false => Ok(()),
+    }
 }
 
-/// Returns whether a request with this error has had no effect.
-fn is_refusal(error: &Error) -> bool {
-    !matches!(
-        error,
-        Error::Http { .. } | Error::Timeout(_) | Error::Decode(_) | Error::Api { code: 500.., .. }
-    )
-}
-
-/// Returns whether the leader removes a part of the pins by itself. These rows have no ID.
-fn is_continued(reason: Removal) -> bool {
-    matches!(reason, Removal::Keep | Removal::Tenant)
-}
-
-/// Removal in progress. Prints its undo when it is dropped with an unknown result, so also after an interruption.
+/// Removal in progress.
 pub(super) struct Undo<'a> {
     context: &'a CommandContext,
-    reason: Removal,
-    /// Set before the first request, because the peer may fail after it.
-    lacks_trash: OnceCell<bool>,
-    /// Whether a request may have removed pins.
-    is_due: AtomicBool,
-    is_confirmed: bool,
-    is_printed: AtomicBool,
+    /// Whether the removal is an unpin. The pins of others return without their site, folder, key or tenant.
+    is_unpin: bool,
+    is_announced: AtomicBool,
 }
 
 impl CommandContext {
     pub(super) fn undo(&self, reason: Removal) -> Undo<'_> {
         Undo {
             context: self,
-            reason,
-            lacks_trash: OnceCell::new(),
-            is_due: AtomicBool::new(false),
-            is_confirmed: false,
-            is_printed: AtomicBool::new(false),
+            is_unpin: matches!(reason, Removal::Unpin | Removal::Prune),
+            is_announced: AtomicBool::new(false),
         }
     }
 
@@ -153,97 +129,72 @@ impl CommandContext {
         owner
     }
 
-    /// Awaits a request that moves pins to the trash, and prints its undo.
-    pub(super) async fn removing<T>(
+    /// Awaits a request that can move pins to the trash. Unless the user has asked for that, the undo only follows if it has.
+    pub(super) fn removing<T>(
         &self,
         reason: Removal,
+        is_requested: bool,
         request: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
-        let undo = self.undo(reason);
-        let response = undo.send(request).await?;
-        undo.finish(None).await;
-        Ok(response)
+    ) -> impl Future<Output = Result<T, CommandError>> {
+        // The future would otherwise have the size of two requests.
+        let request = Box::pin(request);
+        async move {
+            let undo = self.undo(reason);
+            if is_requested {
+                undo.announce(&ProgressBar::hidden()).await?;
+            }
+            let response = request.await?;
+            undo.finish(None).await;
+            Ok(response)
+        }
     }
 }
 
 impl Undo<'_> {
-    /// Prints the undo of many unpins before the first one, so that not even `kill -9` can prevent it.
+    /// Prints the undo above a bar. Precedes the first request of the removal.
     pub(super) async fn announce(&self, bar: &ProgressBar) -> Result<(), CommandError> {
-        let lacks_trash = self.lacks_trash().await?;
-        bar.suspend(|| match lacks_trash {
-            true => self.warn(),
-            false => self.print("undo for the pins that go to the trash,", &self.own_rows()),
-        });
-        match stderr::has_failed() {
-            true => Err(CommandError::local(
-                "printing the undo",
-                "standard error has failed",
-            )),
-            false => Ok(()),
-        }
-    }
-
-    /// Precedes each removal.
-    async fn lacks_trash(&self) -> Result<bool, Error> {
-        self.context.removal_starts.notify_one();
-        let ask = async || {
-            let info = self.context.client.trash_info().await?;
-            Ok(!info.is_some_and(|info| info.enabled))
-        };
-        self.lacks_trash.get_or_try_init(ask).await.copied()
-    }
-
-    /// Awaits the only request of a removal.
-    pub(super) fn send<T>(
-        &self,
-        request: impl Future<Output = Result<T, Error>>,
-    ) -> impl Future<Output = Result<T, Error>> {
-        // The future would otherwise have the size of two requests.
-        let request = Box::pin(request);
-        async {
-            // The removal would wait in vain, too. Other errors, such as a missing right, do not concern it.
-            if let Err(error @ (Error::Connect { .. } | Error::Timeout(_))) =
-                Box::pin(self.lacks_trash()).await
-            {
-                return Err(error);
+        let info = self.context.client.trash_info().await;
+        bar.suspend(|| {
+            match info {
+                Ok(Some(info)) if info.enabled => self.print(),
+                Ok(_) => eprintln!("{NO_TRASH_WARNING}"),
+                Err(Error::Api { code: 403, .. }) => self.point_to_owner(),
+                Err(error) => return Err(error),
             }
-            self.is_due.store(true, Relaxed);
-            request
-                .await
-                .inspect_err(|error| self.is_due.store(!is_refusal(error), Relaxed))
-        }
+            Ok(())
+        })?;
+        self.is_announced.store(true, Relaxed);
+        require_printed()
     }
 
-    /// Prints the undo of a removal that has succeeded, if the trash has its rows. A CID speeds up their search.
-    pub(super) async fn finish(mut self, cid: Option<Cid>) {
-        (self.is_confirmed, self.is_due) = (true, true.into());
-        match self.print_from_trash(cid).await {
+    /// Tells what a removal that has succeeded has left in the trash. A CID speeds up the search.
+    pub(super) async fn finish(self, cid: Option<Cid>) {
+        match self.describe_rows(cid).await {
             Ok(()) => {}
-            Err(Error::Api { code: 403, .. }) => {
-                let rows = match is_continued(self.reason) {
-                    true => format!("--reason {}", name_of(self.reason)),
-                    false => self.own_rows(),
-                };
-                eprintln!(
-                    "note: this login cannot use the trash; the owner finds removed content with `ipfs-cluster-ctl trash ls {rows}`"
-                );
-            }
-            Err(_) => return,
+            Err(_) if self.is_announced.load(Relaxed) => {}
+            Err(Error::Api { code: 403, .. }) => self.point_to_owner(),
+            Err(error) => eprintln!(
+                "warning: failed to check for removed pins: {}; run `{} trash ls --removal {}`",
+                printable(&error.to_string()),
+                self.context.program,
+                self.context.removal
+            ),
         }
-        self.is_due = false.into();
     }
 
-    async fn print_from_trash(&self, cid: Option<Cid>) -> Result<(), Error> {
-        let client = &self.context.client;
+    async fn describe_rows(&self, cid: Option<Cid>) -> Result<(), Error> {
+        let (client, id) = (&self.context.client, self.context.removal);
         let Some(info) = client.trash_info().await?.filter(|info| info.enabled) else {
-            self.warn();
             return Ok(());
         };
-        let (rows, mut query) = self.selection(info.now.timestamp().unwrap_or_default());
+        let before = millis(self.context.started_at.elapsed()) + SEARCH_MARGIN_MS;
+        let now = info.now.timestamp().unwrap_or_default();
+        let since = Time::from(Timestamp(now.0.saturating_sub(before)));
+        let mut query = Query::parse(&format!("removal={id}&since={since}"));
         if let Some(cid) = cid {
             query.push("cids", cid);
         }
-        if !self.is_unpin() {
+        if !self.is_unpin {
             query.push("limit", 1);
         }
         let (mut is_empty, mut has_versions) = (true, false);
@@ -251,106 +202,40 @@ impl Undo<'_> {
         while let Some(row) = found.try_next().await? {
             is_empty = false;
             let owner = &row.claim.owner;
-            if let Some(number) = owner.version.filter(|_| self.is_unpin()) {
+            if let Some(number) = owner.version.filter(|_| self.is_unpin) {
                 let (kind, name) = (printable(&owner.kind), printable(&owner.id));
                 eprintln!("deleted version {number} of {kind} {name}");
                 has_versions = true;
             }
         }
-        if is_empty && self.is_printed.load(Relaxed) {
-            eprintln!("note: no pin of this command has gone to the trash so far");
+        match (is_empty, self.is_announced.load(Relaxed)) {
+            (true, true) => eprintln!("note: no pin of this command has gone to the trash so far"),
+            (false, false) => self.print(),
+            _ => {}
+        }
+        if has_versions {
+            eprintln!("note: the undo brings the content of a version back as an ordinary pin");
         }
         if !is_empty && info.has_quota {
             eprintln!("{QUOTA_NOTE}");
         }
-        if has_versions || !is_empty && !self.is_printed.load(Relaxed) {
-            self.print(self.purpose(has_versions), &rows);
-        }
         Ok(())
     }
 
-    /// Returns the flags and the query that select the rows of the removal.
-    fn selection(&self, now: Timestamp) -> (String, Query) {
-        let elapsed = millis(self.context.started_at.elapsed());
-        let before = |margin| Time::from(Timestamp(now.0.saturating_sub(elapsed + margin)));
-        if !is_continued(self.reason) {
-            let (id, since) = (self.context.removal, before(SEARCH_MARGIN_MS));
-            return (
-                self.own_rows(),
-                Query::parse(&format!("removal={id}&since={since}")),
-            );
-        }
-        // The leader continues the removal of a tenant with its own clock.
-        let margin = match self.reason {
-            Removal::Tenant => CLOCK_OFFSET_MS,
-            _ => 1,
+    fn print(&self) {
+        let purpose = match self.is_unpin {
+            true => "undo for the pins that go to the trash,",
+            false => "to get removed content back as ordinary pins",
         };
-        let (cause, since, until) = (
-            name_of(self.reason),
-            before(margin),
-            Time::from(now.plus_ms(margin)),
-        );
-        (
-            format!("--reason {cause} --since {since} --until {until}"),
-            Query::parse(&format!("reason={cause}&since={since}")),
-        )
+        let (program, id) = (&self.context.program, self.context.removal);
+        eprintln!("{purpose} within 7 days: {program} trash restore --removal {id}");
     }
 
-    fn own_rows(&self) -> String {
-        format!("--removal {}", self.context.removal)
-    }
-
-    fn is_unpin(&self) -> bool {
-        matches!(self.reason, Removal::Unpin | Removal::Prune)
-    }
-
-    fn purpose(&self, has_versions: bool) -> &'static str {
-        match self.is_unpin() && !has_versions {
-            true => "undo",
-            false => "to get the content back as an ordinary pin",
-        }
-    }
-
-    fn print(&self, purpose: &str, rows: &str) {
-        self.is_printed.store(true, Relaxed);
-        let program = &self.context.program;
-        eprintln!("{purpose} within 7 days: {program} trash restore {rows}");
-    }
-
-    fn warn(&self) {
-        if !self.is_printed.swap(true, Relaxed) {
-            eprintln!("{NO_TRASH_WARNING}");
-        }
-    }
-
-    fn point_to_trash(&self) {
-        let (program, cause) = (&self.context.program, name_of(self.reason));
+    fn point_to_owner(&self) {
         eprintln!(
-            "note: `{program} trash ls --reason {cause}` shows what was removed and can be restored"
+            "note: this login cannot use the trash; the owner finds removed content with `ipfs-cluster-ctl trash ls --removal {}`",
+            self.context.removal
         );
-    }
-}
-
-impl Drop for Undo<'_> {
-    fn drop(&mut self) {
-        if !self.is_due.load(Relaxed) || self.is_printed.load(Relaxed) {
-            return;
-        }
-        if self.lacks_trash.get() == Some(&true) {
-            return self.warn();
-        }
-        if is_continued(self.reason) {
-            return self.point_to_trash();
-        }
-        let doubt = match self.is_confirmed {
-            true => "",
-            false => "pins may have gone to the trash; ",
-        };
-        let purpose = match self.reason {
-            Removal::Unpin => "undo, with versions of sites as ordinary pins,",
-            _ => self.purpose(false),
-        };
-        self.print(&format!("{doubt}{purpose}"), &self.own_rows());
     }
 }
 

@@ -611,8 +611,16 @@ fn failed_lookup_prevents_removal_without_undo() {
         )
     };
     let server = StubServer::start(vec![failed("GET /trash/info"), failed("GET /sites")]);
-    for args in [&["pin", "rm", CID, OTHER][..], &["site", "rm", "a.test"]] {
-        let run = server.run(args);
+    let several = format!("pin rm {CID} {OTHER}");
+    let single = format!("pin rm {CID}");
+    for line in [
+        &several,
+        &single,
+        "site rm a.test",
+        "folder rm a",
+        "tenant rm --purge --yes a",
+    ] {
+        let run = server.run_in_shell(line);
         assert!(run.code == 2 && !run.err.contains("undo"), "{run:?}");
     }
     assert!(
@@ -623,48 +631,68 @@ fn failed_lookup_prevents_removal_without_undo() {
     );
 }
 
+const TRASH_INFO: &str = r#"{"enabled":true,"has_quota":false,"tenants":[],"rows":0,"bytes":0,"now":"2026-11-22T13:57:18Z"}"#;
+
 #[test]
-fn terminated_unpin_has_an_undo() {
+fn killed_unpin_has_an_undo() {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let host = listener.local_addr().unwrap().to_string();
     let mut ctl = Command::new(std::env::var("CARGO_BIN_EXE_ipfs-cluster-ctl").unwrap());
     let ctl = ctl.env_clear().args(["--host", &host, "pin", "rm", CID]);
-    let ctl = ctl.stderr(Stdio::piped()).spawn().unwrap();
+    let mut ctl = ctl.stderr(Stdio::piped()).spawn().unwrap();
     // Only the unpin keeps its connection, and gets no response.
-    let mut connections = listener.incoming().map(Result::unwrap);
-    let _unpin = std::iter::from_fn(|| {
-        connections
-            .next()
-            .map(|mut stream| (head(&mut stream), stream))
-    })
-    .find(|(head, _)| head.starts_with("DELETE /pins"));
-    let pid = rustix::process::Pid::from_child(&ctl);
-    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-    let output = ctl.wait_with_output().unwrap();
-    let printed = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.code() == Some(125) && printed.contains("trash restore --removal"),
-        "{output:?}"
-    );
+    let _unpin = listener
+        .incoming()
+        .map(Result::unwrap)
+        .find_map(|mut stream| {
+            if head(&mut stream).starts_with("DELETE /pins") {
+                return Some(stream);
+            }
+            let length = TRASH_INFO.len();
+            let headers = format!("connection: close\r\ncontent-length: {length}");
+            write!(stream, "HTTP/1.1 200 OK\r\n{headers}\r\n\r\n{TRASH_INFO}").unwrap();
+            None
+        });
+    ctl.kill().unwrap();
+    let printed = String::from_utf8(ctl.wait_with_output().unwrap().stderr).unwrap();
+    assert!(printed.contains("trash restore --removal"), "{printed}");
 }
 
 #[test]
-fn many_unpins_wait_for_their_undo() {
-    let info = r#"{"enabled":true,"has_quota":false,"tenants":[],"rows":0,"bytes":0,"now":"2026-11-22T13:57:18Z"}"#;
-    let server = StubServer::start(vec![("GET /trash/info", OK, info.to_owned())]);
-    let unpin = format!("pin rm {CID} {OTHER}");
-    assert_eq!(server.run_in_shell(&format!("{unpin} 2>/dev/full")).code, 1);
+fn removals_wait_for_their_undo() {
+    let (single, several) = (format!("pin rm {CID}"), format!("pin rm {CID} {OTHER}"));
+    for line in [
+        &single,
+        &several,
+        "folder rm a",
+        "site rm --unpin a.test",
+        "tenant rm --purge --yes a",
+    ] {
+        let server = StubServer::start(vec![("GET /trash/info", OK, TRASH_INFO.to_owned())]);
+        assert_eq!(server.run_in_shell(&format!("{line} 2>/dev/full")).code, 1);
+        let requests = server.requests();
+        assert!(
+            requests.iter().all(|line| line.starts_with("GET ")),
+            "{requests:?}"
+        );
+        let run = server.run_in_shell(line);
+        let first = run.err.lines().next().unwrap();
+        let (_, id) = first.split_once("trash restore --removal ").expect(first);
+        let header = format!("x-cluster-removal: {id}");
+        assert!(server.heads().last().unwrap().contains(&header));
+    }
+}
+
+#[test]
+fn login_without_trash_learns_its_removal_id() {
+    let denied = r#"{"code":403,"message":"access denied"}"#.to_owned();
+    let server =
+        StubServer::start([vec![("GET /trash/info", "403 Forbidden", denied)], routes()].concat());
+    let run = server.run(&["pin", "rm", CID]);
     assert!(
-        server
-            .requests()
-            .iter()
-            .all(|line| line.starts_with("GET "))
+        run.code == 0 && run.err.matches("trash ls --removal").count() == 1,
+        "{run:?}"
     );
-    let run = server.run_in_shell(&unpin);
-    let first = run.err.lines().next().unwrap();
-    let (_, id) = first.split_once("trash restore --removal ").expect(first);
-    let header = format!("x-cluster-removal: {id}");
-    assert!(server.heads().last().unwrap().contains(&header));
 }
 
 #[test]
@@ -672,17 +700,15 @@ fn lost_output_fails_the_command() {
     let token = r#"{"name":"ci","scope":"pin","created_at":"2026-11-22T13:57:18Z","token":"t"}"#;
     let server =
         StubServer::start([routes(), vec![("POST /tokens", OK, token.to_owned())]].concat());
-    let backup = server.run_in_shell("backup - >&-");
-    assert!(
-        backup.code == 1 && backup.err.contains("output is closed"),
-        "{backup:?}"
-    );
-    assert!(
-        !server
-            .run_in_shell("backup - >/dev/null")
-            .err
-            .contains("output is closed")
-    );
+    for line in ["backup -", &format!("cat {CID}")] {
+        let closed = server.run_in_shell(&format!("{line} >&-"));
+        assert!(
+            closed.code == 1 && closed.err.contains("output is closed"),
+            "{closed:?}"
+        );
+        let discarded = server.run_in_shell(&format!("{line} 1<>/dev/null"));
+        assert!(!discarded.err.contains("output is closed"), "{discarded:?}");
+    }
     assert_eq!(
         server
             .run_in_shell(&format!("pin rm {CID} 2>/dev/full"))

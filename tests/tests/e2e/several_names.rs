@@ -68,7 +68,7 @@ fn content_stays_until_its_last_name_is_unpinned() {
                 ],
             );
             assert_eq!(run(peer, 0, &format!("{owner}cat a")).len(), bytes);
-            assert_prints(peer, 0, &rm("a"), &["undo within 7 days"]);
+            assert_prints(peer, 0, &rm("a"), &["trash restore --removal"]);
             assert_eq!(run(peer, 0, &format!("{owner}pin ls -q")), "");
         }
     });
@@ -165,7 +165,6 @@ fn names_have_an_undo_after_a_lost_response_and_with_a_closed_stderr() {
         let stderr =
             |host, names| String::from_utf8(unpin(host, names).output().unwrap().stderr).unwrap();
         let printed = stderr(&relay, &cid);
-        assert!(printed.contains("may have gone"), "{printed}");
         // The undo spares a deliberate removal right after the failure.
         add(peer, "name=deliberate", b"unwanted").await;
         run(peer, 0, "pin rm deliberate");
@@ -542,7 +541,7 @@ fn name_of_an_earlier_request_of_a_tenant_stands_for_its_pin() {
                 ),
             );
         }
-        assert_prints(peer, 0, "--tenant acme pin rm a", &["undo for 1 name "]);
+        assert_prints(peer, 0, "--tenant acme pin rm a", &["undo for names "]);
         assert_prints(peer, 0, "--tenant acme pin rm b c", &["undo for names "]);
     });
 }

@@ -62,6 +62,11 @@ fn each_kind_of_removal_prints_a_working_undo() {
             ),
             ("folder save DIR one", "folder rm one"),
             ("folder save DIR two", "folder save DIR two --keep 1"),
+            ("site deploy DIR d.test", "site deploy DIR d.test --keep 1"),
+            (
+                "tenant create gone; --tenant gone add -r DIR",
+                "tenant rm --purge --yes gone",
+            ),
         ];
         for (number, (write, removal)) in cases.into_iter().enumerate() {
             let enter = |line: &str| {
@@ -92,8 +97,61 @@ fn restore_names_metadata_that_does_not_return() {
                 undo_in(&run(peer, 0, &format!("{owner}pin rm n{n}")))
             });
             assert!(!run(peer, 0, &undos[0]).contains("warning"));
-            assert_prints(peer, 0, &undos[1], &["keeps k=1; the removed pin had k=2"]);
+            let warnings = [
+                "keeps k=1; the removed pin had k=2",
+                "the trash keeps 1 restored pin ",
+            ];
+            assert_prints(peer, 4, &undos[1], &warnings);
+            assert_prints(peer, 0, &format!("{owner}--json trash ls"), &[r#""k":"2""#]);
+            run(peer, 0, &format!("{owner}pin set n2 --metadata k=2"));
+            run(peer, 0, &undos[1]);
+            assert_prints(
+                peer,
+                4,
+                &format!("{} --yes", undos[1].replace("restore", "empty")),
+                &["no such pin"],
+            );
         }
+    });
+}
+
+#[test]
+fn trash_keeps_names_that_do_not_fit() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, long) = (&cluster.peers[0], "x".repeat(200));
+        let cid = add(peer, &format!("name=first{long}"), b"same").await;
+        let undo = undo_in(&run(peer, 0, &format!("pin rm {cid}")));
+        for number in 0..31 {
+            add(peer, &format!("name={number}{long}"), b"same").await;
+        }
+        assert_prints(peer, 4, &undo, &["has not got its name first"]);
+        assert_prints(peer, 0, "trash ls", &["| first"]);
+    });
+}
+
+#[test]
+fn undo_of_a_retention_spares_other_folders() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let (peer, dir) = (&cluster.peers[1], tempfile::tempdir().unwrap());
+        for name in ["a", "b", "a", "b", "a", "b"] {
+            std::fs::write(dir.path().join("file"), random_bytes(20)).unwrap();
+            run(
+                peer,
+                0,
+                &format!("folder save {} {name}", dir.path().display()),
+            );
+        }
+        let undo = undo_in(&run(peer, 0, "folder set a --keep 1"));
+        run(peer, 0, "folder set b --keep 1");
+        wait_until("the retention", LIMIT, || async {
+            let rows = run(peer, 0, "trash ls -q");
+            (rows.lines().count() == 4).then_some(()).ok_or(rows)
+        })
+        .await;
+        assert_prints(peer, 0, &undo, &["2 restored"]);
+        assert_eq!(run(peer, 0, "trash ls").matches("| b |").count(), 2);
     });
 }
 

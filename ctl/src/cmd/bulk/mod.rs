@@ -163,10 +163,7 @@ impl CommandContext {
         input: BulkInput,
     ) -> Result<Option<BulkReport>, CommandError> {
         let mut progress = Progress::new(job);
-        let (undo, names) = (
-            self.undo(reason),
-            self.name_undo(Some(progress.bar.clone())),
-        );
+        let (undo, names) = (self.undo(reason), self.name_undo(progress.bar.clone()));
         if !self
             .send_batches(job, input, &mut progress, (&undo, &names))
             .await?
@@ -221,7 +218,7 @@ impl CommandContext {
                     Ok(sent) => progress.add(sent),
                     Err(e) => {
                         progress.print_stop();
-                        return Err(e.into());
+                        return Err(e);
                     }
                 },
                 next = batches.next(), if !is_complete && is_free && waiting.is_none() => match next {
@@ -318,7 +315,7 @@ impl CommandContext {
         mut batch: Batch,
         job: &BulkJob,
         names: &NameUndo,
-    ) -> Result<SentBatch, Error> {
+    ) -> Result<SentBatch, CommandError> {
         if let Some(tenant) = self
             .tenant
             .as_ref()
@@ -349,7 +346,8 @@ impl CommandContext {
         let body = Bytes::from(body);
         let request = self.send_lines(body.clone(), job, mode);
         if job.removes() && has_names(&body) {
-            sent.result = names.around(body, request).await?;
+            names.announce(body).await?;
+            sent.result = request.await?;
             names.add(sent.result.kept.iter().flat_map(|line| &line.removed_names));
             return Ok(sent);
         }
@@ -366,7 +364,7 @@ impl CommandContext {
                     hint: e.hint().unwrap_or_default(),
                 }));
             }
-            Err(e) => return Err(e),
+            Err(e) => return Err(e.into()),
         }
         Ok(sent)
     }

@@ -405,30 +405,24 @@ impl CommandContext {
         host: &str,
         preview: Option<&str>,
         unpin: bool,
-    ) -> Result<(), Error> {
+    ) -> Result<(), CommandError> {
         let site = match self.client.site(host).await {
             // The removal reports these itself.
             Err(Error::Api { code: ..500, .. }) => None,
             found => Some(found?),
         };
-        // Previews always lose their pins.
-        let unpins = unpin
-            || preview.is_some()
-            || site.as_ref().is_some_and(|site| !site.previews.is_empty());
         let owner = self
             .of_owner(site.and_then(|site| site.tenant).as_deref())
             .await;
-        let removal = Box::pin(async {
+        let removal = async {
             match preview {
                 Some(name) => self.client.remove_preview(host, name).await,
                 None if unpin => self.client.remove_and_unpin_site(host).await,
                 None => self.client.remove_site(host).await,
             }
-        });
-        match unpins {
-            true => owner.removing(Removal::Site, removal).await,
-            false => removal.await,
-        }
+        };
+        let is_requested = unpin || preview.is_some();
+        owner.removing(Removal::Site, is_requested, removal).await
     }
 
     /// Fails before the upload of a preview that the peer would refuse.
@@ -469,7 +463,7 @@ impl CommandContext {
             Some(_) => {
                 let switch =
                     switch.inspect_ok(|site| eprintln!("versions kept: {}", site.versions));
-                self.removing(Removal::Keep, switch).await?
+                self.removing(Removal::Keep, true, switch).await?
             }
         };
         self.print_switch(&site)
