@@ -242,7 +242,7 @@ impl CommandContext {
         }
         let tenant = found.and_then(|name| split_label(name.key.as_deref()?).0);
         let (owner, removal) = (self.of_owner(tenant).await, self.client.remove_key(&key));
-        let removed = owner.removing(Removal::Key, force, removal).await?;
+        let removed = owner.removing(Removal::Key, removal).await?;
         self.encoding.print(&removed)
     }
 }

@@ -186,7 +186,17 @@ impl CommandContext {
         }
         let undo = self.undo(Removal::Tenant);
         let bar = progress_bar("{spinner} {human_pos} pins left {elapsed}");
-        if purge {
+        let has_begun = purge
+            && own
+                .tenant()
+                .await
+                .is_ok_and(|own| own.state == TenantState::Removing);
+        if has_begun {
+            eprintln!(
+                "note: an earlier command has begun this removal, and has printed the undo; `{} trash ls --reason tenant` shows the pins",
+                self.program
+            );
+        } else if purge {
             undo.announce(&bar).await?;
         }
         self.client.remove_tenant(name, purge).await?;
@@ -201,7 +211,7 @@ impl CommandContext {
             tokio::time::sleep(REMOVAL_INTERVAL).await;
         }
         bar.finish_and_clear();
-        if purge {
+        if purge && !has_begun {
             undo.finish(None).await;
         }
         Ok(())

@@ -342,7 +342,7 @@ impl CommandContext {
                 self.program
             );
             eprintln!(
-                "next: change such a pin with `pin set`, and restore it again; or give up its row with `trash empty CID`"
+                "next: to take them over, change the pin with `pin set`, and repeat the restore; otherwise they leave the trash 7 days after their removal"
             );
         }
         if report.without_expiry > 0 {

@@ -129,20 +129,17 @@ impl CommandContext {
         owner
     }
 
-    /// Awaits a request that can move pins to the trash. Unless the user has asked for that, the undo only follows if it has.
+    /// Awaits a request that can move pins to the trash, after printing its undo.
     pub(super) fn removing<T>(
         &self,
         reason: Removal,
-        is_requested: bool,
         request: impl Future<Output = Result<T, Error>>,
     ) -> impl Future<Output = Result<T, CommandError>> {
         // The future would otherwise have the size of two requests.
         let request = Box::pin(request);
         async move {
             let undo = self.undo(reason);
-            if is_requested {
-                undo.announce(&ProgressBar::hidden()).await?;
-            }
+            undo.announce(&ProgressBar::hidden()).await?;
             let response = request.await?;
             undo.finish(None).await;
             Ok(response)
@@ -167,7 +164,7 @@ impl Undo<'_> {
         require_printed()
     }
 
-    /// Tells what a removal that has succeeded has left in the trash. A CID speeds up the search.
+    /// Tells what a removal that has succeeded has left in the trash, with the undo if there was none. A CID speeds up the search.
     pub(super) async fn finish(self, cid: Option<Cid>) {
         match self.describe_rows(cid).await {
             Ok(()) => {}

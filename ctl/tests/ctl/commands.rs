@@ -679,7 +679,9 @@ fn removals_wait_for_their_undo() {
         let first = run.err.lines().next().unwrap();
         let (_, id) = first.split_once("trash restore --removal ").expect(first);
         let header = format!("x-cluster-removal: {id}");
-        assert!(server.heads().last().unwrap().contains(&header));
+        let mut heads = server.heads().into_iter();
+        let removal = heads.find(|head| !head.starts_with("GET ")).unwrap();
+        assert!(removal.contains(&header), "{line}: {removal}");
     }
 }
 

@@ -365,7 +365,8 @@ impl FolderClient {
                 tcp(1 + self.draw(self.peers as u64 - 1) as usize),
                 TIMEOUT / 2,
             )?
-            .acting_as(self.tenant))
+            .acting_as(self.tenant)
+            .removing_as(self.number.into()))
     }
 
     fn draw(&self, max: u64) -> u64 {

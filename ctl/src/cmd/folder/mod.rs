@@ -144,7 +144,7 @@ impl CommandContext {
                     || CommandError::local("changing the folder", "use --keep or --keep-within");
                 let set = client.set_retention(&name, retention.parse()?.ok_or_else(missing)?);
                 let set = set.inspect_ok(|folder| eprintln!("{}", describe_versions(folder)));
-                self.removing(Removal::Keep, true, set).await?;
+                self.removing(Removal::Keep, set).await?;
             }
             Some(FolderArgs::Rm {
                 target: (name, number),
@@ -159,7 +159,7 @@ impl CommandContext {
                     }
                     Ok(())
                 };
-                self.removing(Removal::Folder, true, removal).await?;
+                self.removing(Removal::Folder, removal).await?;
             }
         }
         Ok(ExitReason::Success)

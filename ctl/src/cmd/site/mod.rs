@@ -421,8 +421,7 @@ impl CommandContext {
                 None => self.client.remove_site(host).await,
             }
         };
-        let is_requested = unpin || preview.is_some();
-        owner.removing(Removal::Site, is_requested, removal).await
+        owner.removing(Removal::Site, removal).await
     }
 
     /// Fails before the upload of a preview that the peer would refuse.
@@ -463,7 +462,7 @@ impl CommandContext {
             Some(_) => {
                 let switch =
                     switch.inspect_ok(|site| eprintln!("versions kept: {}", site.versions));
-                self.removing(Removal::Keep, true, switch).await?
+                self.removing(Removal::Keep, switch).await?
             }
         };
         self.print_switch(&site)

@@ -24,6 +24,18 @@ async function checkDisabled(page, cid) {
   await see(page, 'The trash is not available yet')
 }
 
+/** Restores an entry whose pin has got other metadata. */
+async function checkConflict(page) {
+  const cid = await discard('relabelled', { 'meta-team': 'red' })
+  await call(`POST /pins/${cid}?meta-team=blue`)
+  await view(page, 'Trash')
+  await click(page, 'Restore relabelled')
+  for (const text of ['1 entry stays in the trash with names or metadata', 'the removed pin had team=red']) await see(dialog(page), text)
+  await confirm(page, 'Close')
+  await see(page, 'In the trash: 1 entry')
+  await call(`POST /trash/empty?cids=${cid}`)
+}
+
 /** Searches, restores and empties the trash. */
 export async function trash(page) {
   await view(page, 'Trash')
@@ -70,6 +82,7 @@ export async function trash(page) {
   // A restored pin keeps its entry until it has a copy.
   await see(page, 'In the trash: 1 entry')
   await call(`POST /trash/empty?cids=${UNKNOWN}`)
+  await checkConflict(page)
 
   await discard('before')
   await view(page, 'Trash')

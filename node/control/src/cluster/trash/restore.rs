@@ -263,24 +263,24 @@ impl Restore {
         let (pins, conflicts, restored) = self.cluster.read_state(read).await?;
         let mut ended = Vec::new();
         for ((row, pin), conflicts) in restored.into_iter().zip(pins).zip(conflicts) {
-            let is_whole = conflicts.is_empty();
-            self.report.incomplete += u64::from(!is_whole);
-            self.report.conflicts.extend(conflicts);
-            self.report.conflicts.truncate(LISTED_MAX);
-            let Some(pin) = pin.filter(|pin| pin.spec.holders() != Holders::NoPeer) else {
-                ended.extend(is_whole.then_some(row));
-                continue;
-            };
-            match row.part_of() {
-                Some(root) => self.parts.entry(root).or_default().insert(pin.seq.0),
-                None => self.pins.insert(pin.seq.0),
-            };
-            self.unconfirmed.insert(pin.seq.0);
-            self.rev = self.rev.max(pin.rev);
-            match pin.spec.needs_size() && row.keeps_blocks() {
-                _ if !is_whole => {}
-                true => self.kept.push((pin.seq, row.id)),
-                false => ended.push(row),
+            let pin = pin.filter(|pin| pin.spec.holders() != Holders::NoPeer);
+            if let Some(pin) = &pin {
+                match row.part_of() {
+                    Some(root) => self.parts.entry(root).or_default().insert(pin.seq.0),
+                    None => self.pins.insert(pin.seq.0),
+                };
+                self.unconfirmed.insert(pin.seq.0);
+                self.rev = self.rev.max(pin.rev);
+            }
+            if !conflicts.is_empty() {
+                self.report.incomplete += 1;
+                self.report.conflicts.extend(conflicts);
+                self.report.conflicts.truncate(LISTED_MAX);
+            } else if let Some(pin) = pin.filter(|pin| pin.spec.needs_size() && row.keeps_blocks())
+            {
+                self.kept.push((pin.seq, row.id));
+            } else {
+                ended.push(row);
             }
         }
         self.cluster.dispose(&ended, Disposal::Restored).await?;

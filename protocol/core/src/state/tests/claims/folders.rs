@@ -193,7 +193,8 @@ fn age_counts_from_the_replacement_and_spares_the_newest_version() {
 
 #[test]
 fn versions_end_with_the_id_that_made_them_due() {
-    let state = &mut with_quota(400);
+    let state = &mut at_level(3, LEVEL_VERSIONS);
+    state.apply_ok(set("a", |_| {}));
     versions_after(state, (1..=4).flat_map(|n| save(n, false)).collect(), 4);
     let shorten = vec![with_id(1, retain(2, 0)), with_id(2, end_version(3))];
     assert_eq!(versions_after(state, shorten, 4), [2, 4]);
