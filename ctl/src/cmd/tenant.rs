@@ -186,11 +186,7 @@ impl CommandContext {
         }
         let undo = self.undo(Removal::Tenant);
         let bar = progress_bar("{spinner} {human_pos} pins left {elapsed}");
-        let has_begun = purge
-            && own
-                .tenant()
-                .await
-                .is_ok_and(|own| own.state == TenantState::Removing);
+        let has_begun = purge && own.tenant().await?.state == TenantState::Removing;
         if has_begun {
             eprintln!(
                 "note: an earlier command has begun this removal, and has printed the undo; `{} trash ls --reason tenant` shows the pins",

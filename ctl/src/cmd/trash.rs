@@ -320,7 +320,7 @@ impl CommandContext {
                 "restoring pins",
                 "the trash has no such pin, or it is already restored",
             );
-            return Err(error.with_hint("list the trash with `ipfs-cluster-ctl trash ls`, and that of a tenant with --tenant"));
+            return Err(error.with_hint("list the trash with `ipfs-cluster-ctl trash ls`, and that of a tenant with --tenant; old versions stay in `folder history` until the newest one has its copies"));
         }
         report
             .errors
@@ -336,13 +336,17 @@ impl CommandContext {
             eprintln!("warning: {}", printable(conflict));
         }
         if report.incomplete > 0 {
+            let flag = match query.get("removal") {
+                "" => String::new(),
+                id => format!(" --removal {id}"),
+            };
             eprintln!(
-                "warning: the trash keeps {} with names or metadata that did not return; `{} --json trash ls` shows all of these",
+                "warning: the trash keeps {} with names or metadata that did not return; `{} --json trash ls{flag}` shows all of these",
                 counted(report.incomplete, "restored pin"),
                 self.program
             );
             eprintln!(
-                "next: to take them over, change the pin with `pin set`, and repeat the restore; otherwise they leave the trash 7 days after their removal"
+                "next: set the values with `pin set CID --metadata KEY=VALUE`, or free space for names with `pin rm NAME`, and repeat the restore; otherwise they leave the trash 7 days after their removal"
             );
         }
         if report.without_expiry > 0 {

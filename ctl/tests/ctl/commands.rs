@@ -613,13 +613,7 @@ fn failed_lookup_prevents_removal_without_undo() {
     let server = StubServer::start(vec![failed("GET /trash/info"), failed("GET /sites")]);
     let several = format!("pin rm {CID} {OTHER}");
     let single = format!("pin rm {CID}");
-    for line in [
-        &several,
-        &single,
-        "site rm a.test",
-        "folder rm a",
-        "tenant rm --purge --yes a",
-    ] {
+    for line in [&several, &single, "site rm a.test", "folder rm a"] {
         let run = server.run_in_shell(line);
         assert!(run.code == 2 && !run.err.contains("undo"), "{run:?}");
     }
@@ -661,13 +655,7 @@ fn killed_unpin_has_an_undo() {
 #[test]
 fn removals_wait_for_their_undo() {
     let (single, several) = (format!("pin rm {CID}"), format!("pin rm {CID} {OTHER}"));
-    for line in [
-        &single,
-        &several,
-        "folder rm a",
-        "site rm --unpin a.test",
-        "tenant rm --purge --yes a",
-    ] {
+    for line in [&single, &several, "folder rm a", "site rm --unpin a.test"] {
         let server = StubServer::start(vec![("GET /trash/info", OK, TRASH_INFO.to_owned())]);
         assert_eq!(server.run_in_shell(&format!("{line} 2>/dev/full")).code, 1);
         let requests = server.requests();

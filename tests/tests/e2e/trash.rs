@@ -62,6 +62,7 @@ fn each_kind_of_removal_prints_a_working_undo() {
             ),
             ("folder save DIR one", "folder rm one"),
             ("folder save DIR two", "folder save DIR two --keep 1"),
+            ("folder save DIR three --keep 1", "folder save DIR three"),
             ("site deploy DIR d.test", "site deploy DIR d.test --keep 1"),
             (
                 "tenant create gone; --tenant gone add -r DIR",
@@ -131,7 +132,7 @@ fn trash_keeps_names_that_do_not_fit() {
 }
 
 #[test]
-fn undo_of_a_retention_spares_other_folders() {
+fn undo_of_a_retention_spares_other_versions() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(2)).await;
         let (peer, dir) = (&cluster.peers[1], tempfile::tempdir().unwrap());

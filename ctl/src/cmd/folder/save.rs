@@ -34,6 +34,7 @@ use crate::{
         CommandContext,
         flags::{ImportFlags, PlacementFlags, WalkFlags, metadata},
         tree::{UploadTree, note_omitted},
+        undo::Undo,
         upload::UploadDisplay,
     },
     exit::{CommandError, ExitReason},
@@ -200,12 +201,17 @@ impl CommandContext {
             }
         }
         version.is_incomplete = display.problems > 0;
+        let retention = version.retention;
         let mut job = UploadJob::new(
             tree.uploads,
             args.params(self.client.cid_profile().await?)?,
             UploadGoal::Folder(args.name.clone(), version),
         );
         let before = self.client.folder(&args.name).await?;
+        let undo = self.undo(Removal::Keep);
+        if (retention.zip(before.as_ref())).is_some_and(|(new, folder)| new != folder.retention) {
+            undo.announce(&display.bar).await?;
+        }
         let base = before
             .as_ref()
             .and_then(|folder| target_root(&folder.newest.target));
@@ -234,7 +240,7 @@ impl CommandContext {
             true => eprintln!("read {read} in several passes over {all}, sent {sent}"),
             false => eprintln!("read {read} of {all}, sent {sent}"),
         }
-        self.print_saved(args, &report, before).await?;
+        self.print_saved(args, &report, before, undo).await?;
         if display.problems == 0 {
             return Ok(ExitReason::Success);
         }
@@ -250,6 +256,7 @@ impl CommandContext {
         args: &SaveArgs,
         report: &UploadReport,
         before: Option<FolderInfo>,
+        undo: Undo<'_>,
     ) -> Result<(), CommandError> {
         // Another client may have added a version since.
         let latest = self.client.folder_history(&args.name, u64::MAX, 32).await?;
@@ -287,7 +294,7 @@ impl CommandContext {
         eprintln!("{}", describe_versions(&folder));
         if before.is_some_and(|before| folder.versions < before.versions + u64::from(!unchanged)) {
             eprintln!("older versions went to the trash");
-            self.undo(Removal::Keep).finish(None).await;
+            undo.finish(None).await;
         }
         Ok(())
     }

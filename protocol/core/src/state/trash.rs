@@ -6,7 +6,7 @@
 //! | `d` | [`Disposals`] |
 //! | `r`, tenant, row ID | [`TrashRow`] |
 //! | `s`, tenant | [`TrashSize`] |
-//! | `u`, kind and name of a folder or a tenant | [`RemovalId`] of its unfinished removal |
+//! | `u`, kind and name of a folder or a tenant | IDs of its [`Unfinished`] removals |
 //!
 //! The operator is the last tenant in this order, so a scan also finds rows that pass to the operator.
 
@@ -188,6 +188,9 @@ pub fn is_overfull(read: &dyn StateRead, tenant: Option<&str>) -> Result<bool, S
     Ok(rows > ROWS_MAX || rows > 1 && exceeds)
 }
 
+/// ID of a removal, and the number of the last version that it ends. A tenant has the number 0.
+pub(crate) type Begun = (RemovalId, u64);
+
 /// Subject of a removal that later commands finish, also those of the leader.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Unfinished<'a> {
@@ -217,10 +220,6 @@ impl<'a> Unfinished<'a> {
             Self::Versions(key) => query::site(read, key)?.is_some(),
             Self::Tenant(name) => query::tenant(read, name)?.is_some(),
         })
-    }
-
-    fn id(self, read: &dyn StateRead) -> Result<Option<RemovalId>, StoreError> {
-        rows::load(read, Table::Trash, &self.key())
     }
 }
 
@@ -272,30 +271,37 @@ impl CommandContext<'_> {
         Some(self.effects.removing.as_ref()?.reason)
     }
 
-    /// Records whether later commands finish the removal of this one, and so get its ID.
+    /// Returns the removals that later commands have to finish, the oldest first.
+    pub(crate) fn unfinished(&self, subject: Unfinished<'_>) -> Result<Vec<Begun>, StoreError> {
+        Ok(match self.has_trash() {
+            true => rows::load(self.tx, Table::Trash, &subject.key())?.unwrap_or_default(),
+            false => Vec::new(),
+        })
+    }
+
     pub(crate) fn set_unfinished(
         &mut self,
         subject: Unfinished<'_>,
-        is_unfinished: bool,
+        removals: &[Begun],
     ) -> Result<(), StoreError> {
-        let removing = self.effects.removing.as_ref().filter(|_| is_unfinished);
-        match removing.and_then(|removing| removing.remover.id) {
-            Some(id) => self
+        match removals {
+            _ if self.unfinished(subject)? == removals => Ok(()),
+            [] => self.tx.delete(Table::Trash, &subject.key()),
+            _ => self
                 .tx
-                .put(Table::Trash, &subject.key(), &ROW_FORMAT.encode(&id)),
-            None if self.has_trash() && subject.id(self.tx)?.is_some() => {
-                self.tx.delete(Table::Trash, &subject.key())
-            }
-            None => Ok(()),
+                .put(Table::Trash, &subject.key(), &ROW_FORMAT.encode(&removals)),
         }
     }
 
-    /// Gives this command the ID of the removal that it continues.
-    pub(crate) fn continue_removal(&mut self, subject: Unfinished<'_>) -> Result<(), StoreError> {
-        if let Some(Removing { remover, .. }) = &mut self.effects.removing {
-            remover.id = subject.id(self.tx)?.or(remover.id);
+    pub(crate) fn removal_id(&self) -> Option<RemovalId> {
+        self.effects.removing.as_ref()?.remover.id
+    }
+
+    /// Sets the ID of the following rows of this command.
+    pub(crate) fn set_removal_id(&mut self, id: Option<RemovalId>) {
+        if let Some(removing) = &mut self.effects.removing {
+            removing.remover.id = id;
         }
-        Ok(())
     }
 
     /// Returns the limits that the sender of an unpin has set.

@@ -7,6 +7,7 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 use futures::{StreamExt, stream};
 use ipfs_cluster_protocol::{
     api::{
+        hint::with_hint,
         pin::PinOptions,
         trash::{LISTED_MAX, TrashReport, TrashSelection},
     },
@@ -246,9 +247,11 @@ impl Restore {
                 }
                 Err(error) => {
                     self.report.failed += 1;
-                    self.report
-                        .errors
-                        .push(format!("{}: {error}", row.claim.spec.cid));
+                    let text = format!("{}: {error}", row.claim.spec.cid);
+                    self.report.errors.push(match error.hint() {
+                        Some(hint) => with_hint(text, hint),
+                        None => text,
+                    });
                     self.report.errors.truncate(LISTED_MAX);
                 }
             }

@@ -121,38 +121,88 @@ impl CommandContext<'_> {
         self.write_version(&newest)
     }
 
-    /// Returns the oldest version that the count does not keep, and the end of its time.
-    fn next_to_expire(&self, folder: &Site) -> Result<Option<(Version, Timestamp)>, StoreError> {
+    /// Returns the oldest versions that the count does not keep, each with the end of its time.
+    fn next_to_expire(
+        &self,
+        folder: &Site,
+        limit: usize,
+    ) -> Result<Vec<(Version, Timestamp)>, StoreError> {
         let (history, seconds) = (&folder.history, folder.history.retention.seconds);
-        if !history.retention.is_exceeded_by(history.count)
+        let counts = (0..=history.count).rev().take(limit);
+        let excess = counts
+            .take_while(|count| history.retention.is_exceeded_by(*count))
+            .count();
+        if excess == 0
             || query::version(self.tx, &folder.host, history.live)?
                 .is_none_or(|live| live.is_incomplete)
         {
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        let oldest = query::oldest_versions(self.tx, &folder.host, 3)?.into_iter();
-        let mut oldest = oldest.filter(|version| version.number != history.live);
-        Ok(oldest.next().map(|version| {
+        let oldest = query::oldest_versions(self.tx, &folder.host, excess + 2)?.into_iter();
+        let mut oldest = oldest
+            .filter(|version| version.number != history.live)
+            .peekable();
+        let with_end = || {
+            let version = oldest.next()?;
             // The newest version of a backup has no such time.
             let replaced_at = version
                 .replaced_at
-                .or_else(|| Some(oldest.next()?.deployed_at))
+                .or_else(|| Some(oldest.peek()?.deployed_at))
                 .unwrap_or(folder.updated_at);
             let end =
                 seconds.map(|seconds| replaced_at.plus_ms(seconds.get().saturating_mul(1000)));
-            (version, end.unwrap_or_default())
-        }))
+            Some((version, end.unwrap_or_default()))
+        };
+        Ok(std::iter::from_fn(with_end).take(excess).collect())
+    }
+
+    /// Returns the number of the newest version whose time has ended.
+    fn last_due(&self, folder: &Site) -> Result<Option<u64>, StoreError> {
+        let mut limit = 2;
+        loop {
+            let mut due = self.next_to_expire(folder, limit)?;
+            due.truncate(
+                due.iter()
+                    .take_while(|(_, end)| *end <= self.log_time)
+                    .count(),
+            );
+            if due.len() < limit {
+                return Ok(due.pop().map(|(version, _)| version.number));
+            }
+            limit *= 8;
+        }
+    }
+
+    /// Gives the versions that this command has made due its ID. Those that were due before keep theirs.
+    fn begin_removal(&mut self, folder: &Site) -> Result<(), StoreError> {
+        let subject = Unfinished::Versions(&folder.host);
+        let own = self
+            .removal_id()
+            .filter(|_| self.removal() == Some(Removal::Keep));
+        let mut removals = self.unfinished(subject)?;
+        removals.extend(own.map(|id| (id, u64::MAX)));
+        if removals.is_empty() {
+            return Ok(());
+        }
+        match self.last_due(folder)? {
+            Some(due) => {
+                removals.truncate(removals.partition_point(|(_, last)| *last < due) + 1);
+                removals
+                    .iter_mut()
+                    .for_each(|(_, last)| *last = due.min(*last));
+            }
+            None => removals.clear(),
+        }
+        self.set_unfinished(subject, &removals)
+    }
+
+    fn next_expiry(&self, folder: &Site) -> Result<Option<Timestamp>, StoreError> {
+        Ok(self.next_to_expire(folder, 1)?.pop().map(|(_, end)| end))
     }
 
     pub(super) fn schedule_expiry(&mut self, folder: &mut Site) -> Result<(), StoreError> {
-        let next = self.next_to_expire(folder)?.map(|(_, end)| end);
-        folder.history.next_expiry = next;
-        let is_due = next.is_some_and(|at| at <= self.log_time);
-        // The removal of a single version has not made the others due.
-        if is_due && self.removal() != Some(Removal::Keep) {
-            return Ok(());
-        }
-        self.set_unfinished(Unfinished::Versions(&folder.host), is_due)
+        folder.history.next_expiry = self.next_expiry(folder)?;
+        self.begin_removal(folder)
     }
 
     /// Like [`Self::schedule_expiry`], unless a restore has suspended the expiry.
@@ -198,16 +248,21 @@ impl CommandContext<'_> {
         if folder.target != newest || folder.history.next_expiry.is_none() {
             return Ok(());
         }
-        self.continue_removal(Unfinished::Versions(key))?;
+        let subject = Unfinished::Versions(key);
+        let (mut removals, own) = (self.unfinished(subject)?, self.removal_id());
         for _ in 0..EXPIRED_VERSIONS_MAX {
-            match self.next_to_expire(&folder)? {
+            match self.next_to_expire(&folder, 1)?.pop() {
                 Some((version, end)) if end <= now.min(self.log_time) => {
+                    let begun = removals.iter().find(|(_, last)| *last >= version.number);
+                    self.set_removal_id(begun.map(|(id, _)| *id).or(own));
+                    removals.retain(|(_, last)| *last > version.number);
                     self.end_version(&mut folder, version)?
                 }
                 _ => break,
             }
         }
-        self.schedule_expiry(&mut folder)?;
+        self.set_unfinished(subject, &removals)?;
+        folder.history.next_expiry = self.next_expiry(&folder)?;
         Ok(self.write_site(folder, None)?)
     }
 }

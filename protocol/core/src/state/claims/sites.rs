@@ -361,7 +361,7 @@ impl CommandContext<'_> {
             self.change_claims(&cid, ClaimChange::new([claim.owner], own))?;
         }
         self.end_owner(&Owner::Files(host.to_owned(), 0))?;
-        self.set_unfinished(Unfinished::Versions(host), false)?;
+        self.set_unfinished(Unfinished::Versions(host), &[])?;
         for version in query::oldest_versions(self.tx, host, usize::MAX)? {
             self.tx
                 .delete(Table::Version, &version_key(host, version.number))?;

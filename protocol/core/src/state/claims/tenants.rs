@@ -292,9 +292,15 @@ impl CommandContext<'_> {
         for token in LimitedToken::of(self.tx, Some(&name))? {
             self.effects.records.remove(self.tx, &token)?;
         }
-        self.continue_removal(Unfinished::Tenant(&name))?;
+        let subject = Unfinished::Tenant(&name);
+        let first = self.unfinished(subject)?.pop().map(|(id, _)| id);
+        let id = first.or(self.removal_id());
+        self.set_removal_id(id);
         let is_done = self.remove_content(&name)? && self.inherit_trash(&name)?;
-        self.set_unfinished(Unfinished::Tenant(&name), !is_done)?;
+        self.set_unfinished(
+            subject,
+            id.filter(|_| !is_done).map(|id| (id, 0)).as_slice(),
+        )?;
         if is_done {
             for lease in query::leases(self.tx)?
                 .into_iter()
