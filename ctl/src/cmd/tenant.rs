@@ -189,7 +189,7 @@ impl CommandContext {
         let has_begun = purge && own.tenant().await?.state == TenantState::Removing;
         if has_begun {
             eprintln!(
-                "note: an earlier command has begun this removal, and has printed the undo; `{} trash ls --reason tenant` shows the pins",
+                "note: an earlier command has begun this removal, so this one has no undo of its own; see `{} trash ls --reason tenant`",
                 self.program
             );
         } else if purge {

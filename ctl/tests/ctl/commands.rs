@@ -652,11 +652,32 @@ fn killed_unpin_has_an_undo() {
     assert!(printed.contains("trash restore --removal"), "{printed}");
 }
 
+const PURGE: &str = "tenant rm --purge --yes a";
+
+fn with_trash_and_tenant(state: &str) -> StubServer {
+    let tenant = format!(
+        r#"{{"name":"a","state":"{state}","usage":{{"pins":1,"bytes":1,"pending":0}},"max_pins":9,"max_pending":9,"replication_factor_min":0,"replication_factor_max":0,"domains":[],"tokens":0}}"#
+    );
+    StubServer::start(vec![
+        ("GET /trash/info", OK, TRASH_INFO.to_owned()),
+        ("GET /tenant", OK, tenant),
+    ])
+}
+
+#[test]
+fn repeated_purge_has_no_second_undo() {
+    let run = with_trash_and_tenant("removing").run_in_shell(PURGE);
+    assert!(
+        run.err.contains("an earlier command has begun") && !run.err.contains("--removal"),
+        "{run:?}"
+    );
+}
+
 #[test]
 fn removals_wait_for_their_undo() {
     let (single, several) = (format!("pin rm {CID}"), format!("pin rm {CID} {OTHER}"));
-    for line in [&single, &several, "folder rm a", "site rm --unpin a.test"] {
-        let server = StubServer::start(vec![("GET /trash/info", OK, TRASH_INFO.to_owned())]);
+    for line in [&single, &several, "folder rm a", "site rm a.test", PURGE] {
+        let server = with_trash_and_tenant("active");
         assert_eq!(server.run_in_shell(&format!("{line} 2>/dev/full")).code, 1);
         let requests = server.requests();
         assert!(

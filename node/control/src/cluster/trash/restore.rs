@@ -7,7 +7,6 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 use futures::{StreamExt, stream};
 use ipfs_cluster_protocol::{
     api::{
-        hint::with_hint,
         pin::PinOptions,
         trash::{LISTED_MAX, TrashReport, TrashSelection},
     },
@@ -249,7 +248,7 @@ impl Restore {
                     self.report.failed += 1;
                     let text = format!("{}: {error}", row.claim.spec.cid);
                     self.report.errors.push(match error.hint() {
-                        Some(hint) => with_hint(text, hint),
+                        Some(hint) => format!("{text}; {hint}"),
                         None => text,
                     });
                     self.report.errors.truncate(LISTED_MAX);

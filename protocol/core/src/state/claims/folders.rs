@@ -25,6 +25,8 @@ use crate::{
 
 /// Maximum number of versions that one command ends.
 const EXPIRED_VERSIONS_MAX: usize = 256;
+/// Maximum number of commands whose waiting versions keep their ID.
+const UNFINISHED_MAX: usize = 1024;
 
 /// Checks that exactly the deployments to a folder have its options, and that they come from its owner.
 pub(super) fn check_folder(deployment: &Deployment) -> Result<(), Rejection> {
@@ -122,7 +124,7 @@ impl CommandContext<'_> {
     }
 
     /// Returns the oldest versions that the count does not keep, each with the end of its time.
-    fn next_to_expire(
+    fn surplus(
         &self,
         folder: &Site,
         limit: usize,
@@ -132,10 +134,7 @@ impl CommandContext<'_> {
         let excess = counts
             .take_while(|count| history.retention.is_exceeded_by(*count))
             .count();
-        if excess == 0
-            || query::version(self.tx, &folder.host, history.live)?
-                .is_none_or(|live| live.is_incomplete)
-        {
+        if excess == 0 {
             return Ok(Vec::new());
         }
         let oldest = query::oldest_versions(self.tx, &folder.host, excess + 2)?.into_iter();
@@ -160,7 +159,7 @@ impl CommandContext<'_> {
     fn last_due(&self, folder: &Site) -> Result<Option<u64>, StoreError> {
         let mut limit = 2;
         loop {
-            let mut due = self.next_to_expire(folder, limit)?;
+            let mut due = self.surplus(folder, limit)?;
             due.truncate(
                 due.iter()
                     .take_while(|(_, end)| *end <= self.log_time)
@@ -181,6 +180,7 @@ impl CommandContext<'_> {
             .filter(|_| self.removal() == Some(Removal::Keep));
         let mut removals = self.unfinished(subject)?;
         removals.extend(own.map(|id| (id, u64::MAX)));
+        removals.truncate(UNFINISHED_MAX);
         if removals.is_empty() {
             return Ok(());
         }
@@ -196,12 +196,17 @@ impl CommandContext<'_> {
         self.set_unfinished(subject, &removals)
     }
 
-    fn next_expiry(&self, folder: &Site) -> Result<Option<Timestamp>, StoreError> {
-        Ok(self.next_to_expire(folder, 1)?.pop().map(|(_, end)| end))
+    /// No version ends while the live one is incomplete.
+    fn next_to_expire(&self, folder: &Site) -> Result<Option<(Version, Timestamp)>, StoreError> {
+        let Some(next) = self.surplus(folder, 1)?.pop() else {
+            return Ok(None);
+        };
+        let live = query::version(self.tx, &folder.host, folder.history.live)?;
+        Ok(live.is_some_and(|live| !live.is_incomplete).then_some(next))
     }
 
     pub(super) fn schedule_expiry(&mut self, folder: &mut Site) -> Result<(), StoreError> {
-        folder.history.next_expiry = self.next_expiry(folder)?;
+        folder.history.next_expiry = self.next_to_expire(folder)?.map(|(_, end)| end);
         self.begin_removal(folder)
     }
 
@@ -251,7 +256,7 @@ impl CommandContext<'_> {
         let subject = Unfinished::Versions(key);
         let (mut removals, own) = (self.unfinished(subject)?, self.removal_id());
         for _ in 0..EXPIRED_VERSIONS_MAX {
-            match self.next_to_expire(&folder, 1)?.pop() {
+            match self.next_to_expire(&folder)? {
                 Some((version, end)) if end <= now.min(self.log_time) => {
                     let begun = removals.iter().find(|(_, last)| *last >= version.number);
                     self.set_removal_id(begun.map(|(id, _)| *id).or(own));
@@ -262,7 +267,7 @@ impl CommandContext<'_> {
             }
         }
         self.set_unfinished(subject, &removals)?;
-        folder.history.next_expiry = self.next_expiry(&folder)?;
+        folder.history.next_expiry = self.next_to_expire(&folder)?.map(|(_, end)| end);
         Ok(self.write_site(folder, None)?)
     }
 }

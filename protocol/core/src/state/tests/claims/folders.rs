@@ -219,17 +219,24 @@ fn waiting_versions_keep_their_first_id() {
     let state = &mut at_level(3, LEVEL_VERSIONS);
     state.apply_ok(set("a", |_| {}));
     versions_after(state, (1..=6).flat_map(|n| save(n, false)).collect(), 6);
-    let save_as = |id, n| {
-        let steps = save(n, false);
+    let save_as = |id, n, is_incomplete| {
+        let steps = save(n, is_incomplete);
         [steps[0].clone(), with_id(id, steps[1].clone())]
     };
     // The second command keeps version 4 again, and the third one changes nothing.
     let mut commands = vec![with_id(1, retain(2, 0)), with_id(2, retain(3, 0))];
-    commands.extend([save_as(3, 6), save_as(4, 7)].concat());
-    commands.push(with_id(5, retain(1, 0)));
-    assert_eq!(versions_after(state, commands, 7), [7]);
+    commands.extend(
+        [
+            save_as(3, 6, false),
+            save_as(4, 7, true),
+            save_as(5, 8, false),
+        ]
+        .concat(),
+    );
+    commands.push(with_id(6, retain(1, 0)));
+    assert_eq!(versions_after(state, commands, 8), [8]);
     let ids = Vec::from_iter(rows(state, Some("a")).iter().map(|row| row.remover.id));
-    assert_eq!(ids, [1, 1, 1, 4, 5, 5].map(|id| Some(id.into())));
+    assert_eq!(ids, [1, 1, 1, 4, 5, 6, 6].map(|id| Some(id.into())));
 }
 
 #[test]
