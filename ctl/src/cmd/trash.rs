@@ -346,7 +346,7 @@ impl CommandContext {
                 self.program
             );
             eprintln!(
-                "next: set the values with `pin set CID --metadata KEY=VALUE`, or free space for names with `pin rm NAME`, and repeat the restore; otherwise they leave the trash 7 days after their removal"
+                "next: set the values with `pin set CID --metadata KEY=VALUE`, or remove other names with `pin rm NAME` until the missing ones fit, and repeat the restore; otherwise they leave the trash 7 days after their removal"
             );
         }
         if report.without_expiry > 0 {

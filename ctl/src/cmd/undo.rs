@@ -3,10 +3,7 @@
 //! Each command has its own [`RemovalId`]. So its undo restores no other removal, and appears before the first request:
 //! neither a lost response nor `kill -9` can prevent it.
 
-use std::{
-    hash::{BuildHasher, RandomState},
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
-};
+use std::hash::{BuildHasher, RandomState};
 
 use futures::TryStreamExt;
 use indicatif::ProgressBar;
@@ -105,7 +102,6 @@ pub(super) struct Undo<'a> {
     context: &'a CommandContext,
     /// Whether the removal is an unpin. The pins of others return without their site, folder, key or tenant.
     is_unpin: bool,
-    is_announced: AtomicBool,
 }
 
 impl CommandContext {
@@ -113,7 +109,6 @@ impl CommandContext {
         Undo {
             context: self,
             is_unpin: matches!(reason, Removal::Unpin | Removal::Prune),
-            is_announced: AtomicBool::new(false),
         }
     }
 
@@ -150,33 +145,29 @@ impl CommandContext {
 impl Undo<'_> {
     /// Prints the undo above a bar. Precedes the first request of the removal.
     pub(super) async fn announce(&self, bar: &ProgressBar) -> Result<(), CommandError> {
-        let info = self.context.client.trash_info().await;
-        bar.suspend(|| {
-            match info {
-                Ok(Some(info)) if info.enabled => self.print(),
-                Ok(_) => eprintln!("{NO_TRASH_WARNING}"),
-                Err(Error::Api { code: 403, .. }) => self.point_to_owner(),
-                Err(error) => return Err(error),
+        let (program, id) = (&self.context.program, self.context.removal);
+        let purpose = match self.is_unpin {
+            true => "undo for the pins that go to the trash,",
+            false => "to get removed content back as ordinary pins",
+        };
+        let line = match self.context.client.trash_info().await {
+            Ok(Some(info)) if info.enabled => {
+                format!("{purpose} within 7 days: {program} trash restore --removal {id}")
             }
-            Ok(())
-        })?;
-        self.is_announced.store(true, Relaxed);
+            Ok(_) => NO_TRASH_WARNING.to_owned(),
+            Err(Error::Api { code: 403, .. }) => format!(
+                "note: this login cannot use the trash; the owner finds removed content with `ipfs-cluster-ctl trash ls --removal {id}`"
+            ),
+            Err(error) => return Err(error.into()),
+        };
+        bar.suspend(|| eprintln!("{line}"));
         require_printed()
     }
 
-    /// Tells what a removal that has succeeded has left in the trash, with the undo if there was none. A CID speeds up the search.
+    /// Tells what a removal that has succeeded has left in the trash. A CID speeds up the search.
     pub(super) async fn finish(self, cid: Option<Cid>) {
-        match self.describe_rows(cid).await {
-            Ok(()) => {}
-            Err(_) if self.is_announced.load(Relaxed) => {}
-            Err(Error::Api { code: 403, .. }) => self.point_to_owner(),
-            Err(error) => eprintln!(
-                "warning: failed to check for removed pins: {}; run `{} trash ls --removal {}`",
-                printable(&error.to_string()),
-                self.context.program,
-                self.context.removal
-            ),
-        }
+        // The undo is valid without these notes.
+        let _ = self.describe_rows(cid).await;
     }
 
     async fn describe_rows(&self, cid: Option<Cid>) -> Result<(), Error> {
@@ -205,10 +196,10 @@ impl Undo<'_> {
                 has_versions = true;
             }
         }
-        match (is_empty, self.is_announced.load(Relaxed)) {
-            (true, true) => eprintln!("note: no pin of this command has gone to the trash so far"),
-            (false, false) => self.print(),
-            _ => {}
+        if is_empty {
+            eprintln!(
+                "note: no pin of this command has gone to the trash so far; `trash ls` shows those of others"
+            );
         }
         if has_versions {
             eprintln!("note: the undo brings the content of a version back as an ordinary pin");
@@ -217,22 +208,6 @@ impl Undo<'_> {
             eprintln!("{QUOTA_NOTE}");
         }
         Ok(())
-    }
-
-    fn print(&self) {
-        let purpose = match self.is_unpin {
-            true => "undo for the pins that go to the trash,",
-            false => "to get removed content back as ordinary pins",
-        };
-        let (program, id) = (&self.context.program, self.context.removal);
-        eprintln!("{purpose} within 7 days: {program} trash restore --removal {id}");
-    }
-
-    fn point_to_owner(&self) {
-        eprintln!(
-            "note: this login cannot use the trash; the owner finds removed content with `ipfs-cluster-ctl trash ls --removal {}`",
-            self.context.removal
-        );
     }
 }
 

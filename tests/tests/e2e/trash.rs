@@ -1,9 +1,9 @@
 //! The trash, and what collections spare.
 
-use std::time::Duration;
+use std::{process::Command, time::Duration};
 
 use ipfs_cluster_tests::{
-    Cluster, Peer, Setup, blocks, http, random_bytes, tenants::start_with_login, wait_until,
+    Cluster, Peer, Setup, binary, blocks, http, random_bytes, tenants::start_with_login, wait_until,
 };
 
 use crate::{
@@ -153,6 +153,38 @@ fn undo_of_a_retention_spares_other_versions() {
         .await;
         assert_prints(peer, 0, &undo, &["2 restored"]);
         assert_eq!(run(peer, 0, "trash ls").matches("| b |").count(), 2);
+    });
+}
+
+#[test]
+fn failed_log_stops_only_a_shorter_retention() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        for (keep, newest) in [("2", 1), ("2", 2), ("2", 3), ("1", 3)] {
+            std::fs::write(dir.path().join("file"), random_bytes(20)).unwrap();
+            let mut save = Command::new(binary::ctl());
+            save.env_clear().env("XDG_CACHE_HOME", &peer.dir);
+            save.args([
+                "--host",
+                &peer.addresses().rest[0],
+                "folder",
+                "save",
+                "--keep",
+                keep,
+            ]);
+            let log = std::fs::File::create("/dev/full").unwrap();
+            save.arg(dir.path()).arg("a").stderr(log).output().unwrap();
+            let history = run(peer, 0, "--json folder history a");
+            assert!(
+                history
+                    .lines()
+                    .next()
+                    .unwrap()
+                    .contains(&format!(r#""number":{newest},"#)),
+                "{history}"
+            );
+        }
     });
 }
 

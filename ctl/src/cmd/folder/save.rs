@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use indicatif::ProgressBar;
 use ipfs_cluster_ctl::{
     client::{
         EntryContent, Error,
@@ -16,7 +17,7 @@ use ipfs_cluster_ctl::{
 use ipfs_cluster_protocol::{
     api::{
         add::{AddParams, CidProfile},
-        folder::{FolderInfo, VersionOptions},
+        folder::{FolderInfo, Retention, VersionOptions},
         pin::PinOptions,
     },
     site::target_root,
@@ -34,7 +35,6 @@ use crate::{
         CommandContext,
         flags::{ImportFlags, PlacementFlags, WalkFlags, metadata},
         tree::{UploadTree, note_omitted},
-        undo::Undo,
         upload::UploadDisplay,
     },
     exit::{CommandError, ExitReason},
@@ -208,9 +208,9 @@ impl CommandContext {
             UploadGoal::Folder(args.name.clone(), version),
         );
         let before = self.client.folder(&args.name).await?;
-        let undo = self.undo(Removal::Keep);
-        if (retention.zip(before.as_ref())).is_some_and(|(new, folder)| new != folder.retention) {
-            undo.announce(&display.bar).await?;
+        if let Some(folder) = &before {
+            self.announce_retention(folder, retention, &display.bar)
+                .await?;
         }
         let base = before
             .as_ref()
@@ -240,7 +240,7 @@ impl CommandContext {
             true => eprintln!("read {read} in several passes over {all}, sent {sent}"),
             false => eprintln!("read {read} of {all}, sent {sent}"),
         }
-        self.print_saved(args, &report, before, undo).await?;
+        self.print_saved(args, &report, before).await?;
         if display.problems == 0 {
             return Ok(ExitReason::Success);
         }
@@ -251,12 +251,29 @@ impl CommandContext {
         Ok(ExitReason::ProblemFound)
     }
 
+    /// Prints the undo if the next version can end older ones.
+    async fn announce_retention(
+        &self,
+        folder: &FolderInfo,
+        new: Option<Retention>,
+        bar: &ProgressBar,
+    ) -> Result<(), CommandError> {
+        let retention = new.unwrap_or(folder.retention);
+        if !retention.is_exceeded_by(folder.versions + 1) {
+            return Ok(());
+        }
+        match self.undo(Removal::Keep).announce(bar).await {
+            // A full log must not stop a nightly backup.
+            Err(_) if retention == folder.retention => Ok(()),
+            announced => announced,
+        }
+    }
+
     async fn print_saved(
         &self,
         args: &SaveArgs,
         report: &UploadReport,
         before: Option<FolderInfo>,
-        undo: Undo<'_>,
     ) -> Result<(), CommandError> {
         // Another client may have added a version since.
         let latest = self.client.folder_history(&args.name, u64::MAX, 32).await?;
@@ -294,7 +311,6 @@ impl CommandContext {
         eprintln!("{}", describe_versions(&folder));
         if before.is_some_and(|before| folder.versions < before.versions + u64::from(!unchanged)) {
             eprintln!("older versions went to the trash");
-            undo.finish(None).await;
         }
         Ok(())
     }
