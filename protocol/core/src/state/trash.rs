@@ -6,7 +6,7 @@
 //! | `d` | [`Disposals`] |
 //! | `r`, tenant, row ID | [`TrashRow`] |
 //! | `s`, tenant | [`TrashSize`] |
-//! | `u`, kind and name of a folder or a tenant | IDs of its [`Unfinished`] removals |
+//! | `u`, kind and name of a folder or a tenant | IDs of its unfinished removals |
 //!
 //! The operator is the last tenant in this order, so a scan also finds rows that pass to the operator.
 
