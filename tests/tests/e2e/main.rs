@@ -41,6 +41,7 @@ mod https;
 mod import;
 mod ipfs_api;
 mod kept_content;
+mod lagging_peers;
 mod leader_crash;
 mod links;
 mod lists;

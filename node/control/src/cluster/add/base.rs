@@ -73,7 +73,7 @@ impl Nearby {
 impl Cluster {
     /// Returns whether all members know folders, shares and the queries of uploads.
     pub(crate) async fn has_folders(&self) -> Result<bool, ClusterError> {
-        Ok(self.0.leader.has_level(LEVEL_FOLDERS).await?)
+        self.has_level(LEVEL_FOLDERS).await
     }
 
     /// Returns the live version of a website or a folder, or without one the newest pin with a name.

@@ -96,13 +96,7 @@ impl Cluster {
                 "create a tenant, and then its token: `ipfs-cluster-ctl token create NAME --tenant TENANT --scope pin`",
             )));
         };
-        if !self
-            .0
-            .leader
-            .has_level(LEVEL_LINKS)
-            .await
-            .map_err(ClusterError::from)?
-        {
+        if !self.has_level(LEVEL_LINKS).await? {
             let hint = "upgrade the other peers, and start those that are down";
             return Err(RequestError::Conflict(Reason::new(
                 "upload links need version 0.5.0 on all peers",

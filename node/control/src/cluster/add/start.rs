@@ -104,6 +104,10 @@ impl Cluster {
             {
                 return Ok(Box::new(self.start_sharded_upload(params, existing).await?) as _);
             }
+            // A version inherits the options and the peers of the latest one.
+            if let Purpose::Folder(..) | Purpose::Site(_) = purpose {
+                Box::pin(self.wait_for_current_pins()).await?;
+            }
             let base = Box::pin(self.find_base(purpose.host(), "")).await?;
             let opening = Opening::of(&purpose, &params, bytes);
             let upload = self

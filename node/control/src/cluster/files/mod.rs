@@ -117,19 +117,15 @@ impl<'a> Files<'a> {
     }
 
     /// Returns whether all members know trees.
-    pub async fn is_available(self) -> bool {
-        self.0.leader().has_level(LEVEL_FILES).await == Ok(true)
+    pub async fn is_available(self) -> Result<bool, ClusterError> {
+        self.0.has_level(LEVEL_FILES).await
     }
 
     pub(super) async fn require(self) -> Result<(), ClusterError> {
-        if self.is_available().await {
-            return Ok(());
-        }
-        self.0.wait_for_latest_writes().await?;
         let text =
             "the cluster has no mutable files yet: a peer is unreachable or has an older version";
         let hint = "start and upgrade all peers: `ipfs-cluster-ctl overview`";
-        match self.is_available().await {
+        match self.is_available().await? {
             true => Ok(()),
             false => Err(ClusterError::Invalid(Reason::new(text, hint))),
         }

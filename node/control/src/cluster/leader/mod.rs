@@ -20,10 +20,7 @@ pub mod shards;
 mod tokens;
 pub mod updates;
 
-use std::sync::{
-    Arc, OnceLock, Weak,
-    atomic::{AtomicU32, Ordering},
-};
+use std::sync::{Arc, OnceLock, Weak, atomic::AtomicU32};
 
 use ipfs_cluster_consensus::{Committed, Consensus};
 use ipfs_cluster_ipfs::SharedIpfs;
@@ -31,24 +28,22 @@ use ipfs_cluster_protocol::{
     api::hint::Reason,
     claim::ClaimCommand,
     command::{Command, LEVEL_TRASH, Session},
-    hello,
     id::LogIndex,
     limited_token::LimitedToken,
-    mutation::{Mutation, is_injected},
     name::Name,
     pin::PinType,
     records::RecordChange,
     rpc::{ClaimRequest, TenantWrite, WriteError, WriteRequest, Written},
-    state::{StateHeader, StateRead, StoreError, query},
+    state::{StateRead, StoreError, query},
     trash::{Removal, Remover},
 };
 use ipfs_cluster_runtime::{
     client_load::ClientLoad,
-    net::{Net, Protocol},
+    net::Net,
     stage::{StageTimer, StageTotals},
 };
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::ClusterSettings;
 use crate::{
@@ -259,7 +254,7 @@ impl Leader {
         deadline: Instant,
     ) -> Result<Committed, WriteError> {
         if let Some(reason) = Removal::of(&command)
-            && self.has_level(LEVEL_TRASH).await?
+            && self.has_level(LEVEL_TRASH, deadline).await?
         {
             let now = match reason {
                 Removal::Expiry => self.0.monitor.expiry_time(),
@@ -273,20 +268,6 @@ impl Leader {
             command = Command::Removal(remover, command.into());
         }
         self.0.consensus.propose(session, command, deadline).await
-    }
-
-    /// Returns whether the state of this peer has a feature level. Works on any peer.
-    pub(crate) async fn has_level(&self, level: u32) -> Result<bool, WriteError> {
-        let known = &self.0.feature_level;
-        if known.load(Ordering::Relaxed) < level {
-            known.fetch_max(
-                Box::pin(self.read_state(StateHeader::load))
-                    .await?
-                    .feature_level,
-                Ordering::Relaxed,
-            );
-        }
-        Ok(known.load(Ordering::Relaxed) >= level)
     }
 
     /// Returns an error if the disk of this peer is full. The remaining space is for the commands that
@@ -322,52 +303,5 @@ impl Leader {
             .read(read)
             .await
             .map_err(|e| WriteError::Unavailable(e.to_string()))
-    }
-
-    /// Raises the feature level to at least `level`. All members must support this level.
-    async fn ensure_feature_level(&self, level: u32, deadline: Instant) -> Result<(), WriteError> {
-        if self.0.feature_level.load(Ordering::Relaxed) >= level {
-            return Ok(());
-        }
-        Box::pin(self.raise_feature_level(level, deadline)).await
-    }
-
-    async fn raise_feature_level(&self, level: u32, deadline: Instant) -> Result<(), WriteError> {
-        let known_level = &self.0.feature_level;
-        let _change = self.0.level_change.lock().await;
-        let read = move |state: &dyn StateRead| {
-            let current = StateHeader::load(state)?.feature_level;
-            let is_lower = current < level;
-            Ok((
-                current,
-                is_lower.then(|| query::members(state)).transpose()?,
-            ))
-        };
-        let (current, members) = self.read_state(read).await?;
-        known_level.fetch_max(current, Ordering::Relaxed);
-        let Some(members) = members else {
-            return Ok(());
-        };
-        let net = &self.0.net;
-        for member in &members {
-            let features = if member.peer == *net.local_peer() {
-                hello::Hello::default().features
-            } else {
-                match timeout_at(deadline, net.open(&member.peer, Protocol::Rpc)).await {
-                    Ok(Ok(stream)) => stream.hello.features,
-                    _ => 0,
-                }
-            };
-            if features & hello::feature_bit(level) == 0 && !is_injected(Mutation::LevelRaisedEarly)
-            {
-                return Err(WriteError::invalid(format!(
-                    "feature level {level} is not available: peer {} ({}) is unreachable or has an \
-                     older version; start or upgrade the peer",
-                    member.name, member.peer
-                )));
-            }
-        }
-        let raised = self.propose_internal(Command::RaiseFeatureLevel { level });
-        raised.await.map(drop)
     }
 }

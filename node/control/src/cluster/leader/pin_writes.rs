@@ -131,7 +131,7 @@ impl Leader {
             && pin.spec.replication != Replication::Everywhere
             && spec.replication == Replication::Everywhere
             && owner != Owner::Operator
-            && !self.has_level(LEVEL_TRASH).await?
+            && !self.has_level(LEVEL_TRASH, deadline).await?
         {
             spec.replication = pin.spec.under_rules(spec.replication);
         }
@@ -153,7 +153,7 @@ impl Leader {
             known,
         );
         if let Command::Claim(ClaimCommand::FinishUpload { if_rev, .. }) = &mut command
-            && !self.has_level(LEVEL_TRASH).await?
+            && !self.has_level(LEVEL_TRASH, deadline).await?
         {
             *if_rev = None;
         }

@@ -152,7 +152,7 @@ impl Leader {
         deadline: Instant,
     ) -> Result<(), WriteError> {
         let half = deadline.saturating_duration_since(Instant::now()) / 2;
-        if self.header().await?.feature_level < LEVEL_CLAIMS {
+        if !self.has_level(LEVEL_CLAIMS, deadline).await? {
             return self.unpin_shards(list, 2 * half).await;
         }
         let wait_until = Instant::now() + half;

@@ -9,7 +9,7 @@ use ipfs_cluster_protocol::{
     pin::Pin,
     rpc::{ClaimRequest, WriteRequest, Written},
     state::{
-        StateHeader, StateRead,
+        StateRead,
         query::{self, DescribedClaim, NamePlan, UnpinPlan},
     },
 };
@@ -17,9 +17,9 @@ use ipfs_cluster_protocol::{
 use crate::cluster::{Cluster, ClusterError, Commit};
 
 impl Cluster {
-    /// Returns whether the state of this peer has the feature level of claims.
+    /// Returns whether all members know claims.
     pub(crate) async fn has_claims(&self) -> Result<bool, ClusterError> {
-        Ok(self.read_state(StateHeader::load).await?.feature_level >= LEVEL_CLAIMS)
+        self.has_level(LEVEL_CLAIMS).await
     }
 
     pub(crate) async fn write_claims(

@@ -12,7 +12,6 @@ use ipfs_cluster_protocol::{
     id::Cid,
     pin::{Pin, PinType},
     rpc::Confirmation,
-    state::StateHeader,
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::{Instant, sleep_until};
@@ -160,7 +159,7 @@ impl Cluster {
         // Older members confirm with any hash of the last hour.
         if let Some((at, age)) = goal.hashes
             && copies.state == CopiesState::Enough
-            && self.read_state(StateHeader::load).await?.feature_level >= LEVEL_GROWTH
+            && self.has_level(LEVEL_GROWTH).await?
         {
             let reading = self
                 .keep_hashed_copies(&pin, &mut info, age.saturating_add(at.elapsed()))

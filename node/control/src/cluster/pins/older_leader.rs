@@ -23,6 +23,7 @@ impl Cluster {
         }
     }
 
+    /// Needs the latest state, which the check of the level has awaited.
     async fn earlier_request(&self, mut intent: PinIntent) -> Result<WriteRequest, ClusterError> {
         match (self.tenant(), &intent.claimant) {
             (_, Claimant::List(_) | Claimant::Edited(_)) => return Err(needs_upgrade()),
@@ -35,7 +36,6 @@ impl Cluster {
             }
             (None, _) => {}
         }
-        self.wait_for_latest_writes().await?;
         let (known, intent) = self
             .read_state(move |state| Ok((Known::read(state, &intent)?, intent)))
             .await?;

@@ -174,13 +174,14 @@ impl Cluster {
                 .await
                 .map(drop),
             PinRequestKey::Cid(cid) => {
+                self.check_recovered()?;
                 let is_data = |pin: Pin| pin.spec.pin_type == PinType::Data;
                 if self.is_limited()
                     || !(self.has_claims().await?
                         && self.allocation(cid).await.map_or(true, is_data))
                 {
                     // A version of a website is not a request.
-                    let can_keep = self.0.leader.has_level(LEVEL_VERSIONS).await?;
+                    let can_keep = self.has_level(LEVEL_VERSIONS).await?;
                     return self
                         .clone()
                         .keeping_versions(can_keep)

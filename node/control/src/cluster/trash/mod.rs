@@ -163,7 +163,7 @@ impl Members {
 #[doc(hidden)]
 impl Cluster {
     pub(crate) async fn has_trash(&self) -> Result<bool, ClusterError> {
-        Ok(self.0.leader.has_level(LEVEL_TRASH).await?)
+        self.has_level(LEVEL_TRASH).await
     }
 
     pub(super) async fn require_trash(&self) -> Result<(), ClusterError> {
@@ -295,7 +295,7 @@ impl Cluster {
         let has_kubo = members
             .iter()
             .any(|member| self.0.monitor.report_of(&member.peer).has_kubo);
-        let peers = match (has_kubo, self.0.leader.has_level(LEVEL_LINKS).await?) {
+        let peers = match (has_kubo, self.has_level(LEVEL_LINKS).await?) {
             (true, _) => "peers with Kubo",
             (false, false) => "not all peers are upgraded, so they",
             (false, true) => return Ok(String::new()),

@@ -175,7 +175,7 @@ impl Cluster {
             let command = ClaimRequest::Command(ClaimCommand::Salvage(pin.spec.clone().into()));
             let deadline = Instant::now() + self.0.settings.write_timeout;
             // With older members, the pin stays in the file. Collections on this peer spare it.
-            if !self.0.leader.has_level(LEVEL_SALVAGE).await? {
+            if !self.has_level(LEVEL_SALVAGE).await? {
                 return Ok(Some(pin));
             }
             self.write_until(WriteRequest::Claim(command.into()), deadline)

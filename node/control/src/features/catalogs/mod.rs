@@ -27,7 +27,6 @@ use ipfs_cluster_protocol::{
     limits::{CATALOG_PINS_MAX, CATALOGS_MAX},
     name::Name,
     site::target_root,
-    state::StateHeader,
     time::Timestamp,
     units::format_count,
 };
@@ -154,7 +153,7 @@ impl Catalogs {
         } else if table.len() >= CATALOGS_MAX && !table.contains_key(name) {
             let cause = format!("the limit is {CATALOGS_MAX} catalogs");
             (cause, "remove one: `ipfs-cluster-ctl catalog rm NAME`")
-        } else if self.0.read_state(StateHeader::load).await?.feature_level < LEVEL_CATALOGS {
+        } else if !self.0.has_level(LEVEL_CATALOGS).await? {
             let cause = "some peers have an older version".to_owned();
             (
                 cause,

@@ -11,7 +11,6 @@ use ipfs_cluster_protocol::{
     limits::KEY_LABEL_BYTES_MAX,
     name::{Name, NameChange, NameKey, SealingSecret},
     rpc::{RpcRequest, RpcResponse},
-    state::StateHeader,
 };
 use ipfs_cluster_runtime::net::{KeyPair, private_key_from_file};
 
@@ -107,9 +106,9 @@ impl Names {
 
     /// Changes the key of an existing name. With older members, this can undo a concurrent removal.
     pub(super) async fn replace_key(&self, id: &PeerId, key: NameKey) -> Result<(), RequestError> {
-        let change = match self.0.read_state(StateHeader::load).await?.feature_level {
-            LEVEL_RECORDS.. => NameChange::ReplaceKey(key),
-            _ => NameChange::SetKey(key),
+        let change = match self.0.has_level(LEVEL_RECORDS).await? {
+            true => NameChange::ReplaceKey(key),
+            false => NameChange::SetKey(key),
         };
         self.write(id, change).await
     }

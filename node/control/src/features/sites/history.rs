@@ -9,7 +9,7 @@ use ipfs_cluster_protocol::{
     command::LEVEL_LINKS,
     records::version::Version,
     site::Site,
-    state::{StateHeader, StateRead, StoreError, query},
+    state::{StateRead, StoreError, query},
 };
 
 use super::{SiteChange, Sites};
@@ -32,7 +32,7 @@ impl Sites {
 
     /// Returns whether each leader can decode the message of a deployment.
     pub(super) async fn has_messages(&self) -> Result<bool, RequestError> {
-        Ok(self.0.read_state(StateHeader::load).await?.feature_level >= LEVEL_LINKS)
+        Ok(self.0.has_level(LEVEL_LINKS).await?)
     }
 
     /// Returns a warning unless the live version has the message of its deployment.
@@ -57,6 +57,7 @@ impl Sites {
         before: u64,
         limit: usize,
     ) -> Result<Vec<VersionInfo>, RequestError> {
+        self.0.check_recovered()?;
         self.require_versions().await?;
         Ok(versions::page(&self.0, &self.find(host)?, before, limit).await?)
     }

@@ -50,12 +50,14 @@ pub(in crate::proxy) async fn keeps_own_files(
         return Ok(false);
     }
     let root = files_root(client).await;
-    let is_available = files.is_available().await;
-    if is_available && root.is_some_and(|(_, is_empty)| is_empty) {
-        return Ok(false);
-    }
-    match files.has_latest_tree().await {
-        Err(error) if is_change && is_available => Err(error.into()),
+    let has_tree = match files.is_available().await {
+        Ok(true) if root.is_some_and(|(_, is_empty)| is_empty) => return Ok(false),
+        Ok(true) => files.has_latest_tree().await,
+        Ok(false) => Ok(false),
+        Err(error) => Err(error),
+    };
+    match has_tree {
+        Err(error) if is_change => Err(error.into()),
         has_tree => Ok(!has_tree.unwrap_or(false)),
     }
 }

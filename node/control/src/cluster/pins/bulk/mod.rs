@@ -296,7 +296,7 @@ impl Cluster {
     }
 
     /// Waits until this peer has applied all writes that any peer confirmed before the request.
-    pub(super) async fn wait_for_current_pins(&self) -> Result<(), ClusterError> {
+    pub(in crate::cluster) async fn wait_for_current_pins(&self) -> Result<(), ClusterError> {
         let latest = ReadConsistency::Linearizable;
         self.check_writes_enabled()?;
         self.check_not_fenced()?;
