@@ -59,10 +59,18 @@ impl Client {
 
     /// Returns a folder with its newest version, or `None` if it does not exist.
     pub async fn folder(&self, name: &str) -> Result<Option<FolderInfo>, Error> {
-        match self
-            .folder_request(Method::GET, &[name], Query::default())
+        self.find_folder(name, Query::default()).await
+    }
+
+    /// Like [`Self::folder`], with all acknowledged versions. Needs a quorum.
+    #[doc(hidden)]
+    pub async fn latest_folder(&self, name: &str) -> Result<Option<FolderInfo>, Error> {
+        self.find_folder(name, Query::parse("consistency=linearizable"))
             .await
-        {
+    }
+
+    async fn find_folder(&self, name: &str, query: Query) -> Result<Option<FolderInfo>, Error> {
+        match self.folder_request(Method::GET, &[name], query).await {
             Err(error) if error.status() == 404 => Ok(None),
             response => response?.json().await,
         }

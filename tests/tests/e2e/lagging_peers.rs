@@ -2,9 +2,14 @@
 
 use std::time::Duration;
 
-use ipfs_cluster_tests::{Cluster, LinkCondition, Setup, http, random_cid};
+use ipfs_cluster_tests::{Cluster, LinkCondition, Peer, Setup, http, random_cid};
 
-use crate::{add, get, owners::assert_prints, run_test};
+use crate::{
+    add, get,
+    owners::{assert_prints, run},
+    run_test,
+    trash::undo_in,
+};
 
 const REMOVAL: &str = "00000000000000aa";
 
@@ -36,26 +41,69 @@ fn unpin_through_empty_peer_keeps_its_undo() {
     });
 }
 
-#[test]
-fn version_through_slow_peer_keeps_latest_options() {
+/// Runs a test with the leader, and with a follower that gets each write later than its client.
+fn with_slow_follower(test: impl AsyncFnOnce(&Peer, &Peer)) {
     run_test(async {
         let cluster = Cluster::start(patient(3)).await;
         cluster.wait_for_voters().await;
         let leader = cluster.leader().await;
         let slow = (leader + 1) % 3;
-        let (leader, follower) = (&cluster.peers[leader], &cluster.peers[slow]);
         cluster.set_link(slow, LinkCondition::Delay(Duration::from_millis(200)));
-        for round in 0..3 {
-            let first = format!("/add?folder=f{round}&replication=1&local=true&meta-owner=me");
-            http::ok(http::upload(leader.rest_port(), &first, &[round]).await).unwrap();
-            let next = format!("/add?folder=f{round}");
-            let saved = http::upload(follower.rest_port(), &next, &[round, 1]).await;
-            let added = http::ok(saved).unwrap().items().unwrap().pop().unwrap();
-            let cid = added["cid"].as_str().unwrap();
-            let path = format!("/allocations/{cid}?consistency=linearizable");
-            let pin = get(leader, &path).await;
-            assert_eq!(pin["metadata"]["owner"], "me", "{pin}");
-            assert_eq!(pin["replication_factor_min"], 1, "{pin}");
-        }
+        test(&cluster.peers[leader], &cluster.peers[slow]).await;
+    });
+}
+
+async fn latest_pin(peer: &Peer, cid: &str) -> serde_json::Value {
+    get(
+        peer,
+        &format!("/allocations/{cid}?consistency=linearizable"),
+    )
+    .await
+}
+
+#[test]
+fn version_through_slow_peer_keeps_latest_options() {
+    with_slow_follower(async |leader, slow| {
+        let query = "folder=photos&replication=1&local=true&meta-owner=me";
+        add(leader, query, b"first").await;
+        let pin = latest_pin(leader, &add(slow, "folder=photos", b"next").await).await;
+        assert_eq!(pin["metadata"]["owner"], "me", "{pin}");
+        assert_eq!(pin["replication_factor_min"], 1, "{pin}");
+    });
+}
+
+#[test]
+fn save_through_slow_peer_prints_its_undo() {
+    with_slow_follower(async |leader, slow| {
+        let dir = tempfile::tempdir().unwrap();
+        add(leader, "folder=photos&replication=1&local=true", b"first").await;
+        let printed = run(
+            slow,
+            0,
+            &format!("folder save {} photos --keep 1", dir.path().display()),
+        );
+        assert!(undo_in(&printed).contains("--removal"), "{printed}");
+    });
+}
+
+#[test]
+fn tenant_pin_through_slow_peer_has_latest_factors() {
+    with_slow_follower(async |leader, slow| {
+        run(slow, 0, "tenant create acme --rmin 1 --rmax 1");
+        let cid = random_cid();
+        run(leader, 0, "tenant set acme --rmin 2 --rmax 2");
+        run(slow, 0, &format!("--tenant acme pin add --no-status {cid}"));
+        assert_eq!(latest_pin(leader, &cid).await["replication_factor_min"], 2);
+    });
+}
+
+#[test]
+fn slow_proxy_knows_the_mode_of_pins() {
+    with_slow_follower(async |leader, slow| {
+        let cid = add(leader, "replication=1&local=true", b"recursive").await;
+        let path = format!("/api/v0/pin/rm?arg={cid}&recursive=false");
+        let response = http::request(slow.proxy_port(), "POST", &path).await;
+        let text = response.unwrap().text();
+        assert!(text.contains("is pinned recursively"), "{text}");
     });
 }

@@ -192,6 +192,18 @@ impl CommandContext {
         }
     }
 
+    /// Lets the peer catch up before a command changes something with a version, which must not be an outdated one.
+    async fn wait_for_versions(&self, name: &str) -> Result<(), CommandError> {
+        if self.only_reads {
+            return Ok(());
+        }
+        match self.client.latest_folder(name).await {
+            // The name can still be that of a pin.
+            Err(error) if !matches!(error.status(), 400 | 403 | 405) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
     /// Like [`Self::content_path`], for a text that starts with the name of a folder or else of a pin.
     pub(super) async fn named_path(
         &self,
@@ -201,6 +213,7 @@ impl CommandContext {
         let (name, version) = first.split_once('@').unwrap_or((first, "latest"));
         let mut unknown_version = None;
         if check_name(name).is_ok() && !version.is_empty() {
+            self.wait_for_versions(name).await?;
             match self.client.folder_version(name, version).await {
                 // The name of a pin can contain "@", too.
                 Err(error) if matches!(error.status(), 400 | 404 | 405) => {

@@ -24,6 +24,7 @@ use ipfs_cluster_protocol::{
     trash::Removal,
     units::format_size,
 };
+use ipfs_cluster_runtime::stderr;
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -34,6 +35,7 @@ use crate::{
     cmd::{
         CommandContext,
         flags::{ImportFlags, PlacementFlags, WalkFlags, metadata},
+        trash::QUOTA_NOTE,
         tree::{UploadTree, note_omitted},
         upload::UploadDisplay,
     },
@@ -207,7 +209,7 @@ impl CommandContext {
             args.params(self.client.cid_profile().await?)?,
             UploadGoal::Folder(args.name.clone(), version),
         );
-        let before = self.client.folder(&args.name).await?;
+        let before = self.client.latest_folder(&args.name).await?;
         if let Some(folder) = &before {
             self.announce_retention(folder, retention, &display.bar)
                 .await?;
@@ -264,7 +266,7 @@ impl CommandContext {
         }
         match self.undo(Removal::Keep).announce(bar).await {
             // A full log must not stop a nightly backup.
-            Err(_) if retention == folder.retention => Ok(()),
+            Err(_) if retention == folder.retention && stderr::has_failed() => Ok(()),
             announced => announced,
         }
     }
@@ -311,6 +313,9 @@ impl CommandContext {
         eprintln!("{}", describe_versions(&folder));
         if before.is_some_and(|before| folder.versions < before.versions + u64::from(!unchanged)) {
             eprintln!("older versions went to the trash");
+            if matches!(self.client.trash_info().await, Ok(Some(info)) if info.has_quota) {
+                eprintln!("{QUOTA_NOTE}");
+            }
         }
         Ok(())
     }

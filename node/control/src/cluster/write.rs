@@ -25,6 +25,8 @@ use super::{Cluster, ClusterError, ReadConsistency};
 
 /// Maximum time for which a response waits until this peer has applied its change.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time for which a dry run or a list waits for a quorum. Without one, it uses the state of this peer.
+pub(super) const BRIEF_WAIT: Duration = Duration::from_secs(2);
 /// Pause after the first failed attempt. The pause doubles with each further attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum pause between two attempts.
@@ -37,6 +39,24 @@ impl Cluster {
         let read = self.wait_for_read(ReadConsistency::Linearizable, limit);
         self.wait_for_events(read.await?.index).await;
         Ok(())
+    }
+
+    /// Waits for the latest state before a write that depends on it. Fails as that write would.
+    #[doc(hidden)]
+    pub async fn wait_for_current_pins(&self) -> Result<(), ClusterError> {
+        self.check_writes_enabled()?;
+        self.check_not_fenced()?;
+        match self.wait_for_latest_writes().await {
+            Err(ClusterError::Unavailable(_)) => Err(ClusterError::NoLeader),
+            waited => waited,
+        }
+    }
+
+    /// Waits for the latest writes if there is a quorum. Commands that only read also work without one.
+    pub(super) async fn wait_briefly_for_writes(&self) {
+        let _ = self
+            .wait_for_read(ReadConsistency::Linearizable, BRIEF_WAIT)
+            .await;
     }
 
     /// Commits a write of a client. Waits for a leader and retries until the write timeout.
@@ -110,6 +130,7 @@ impl Cluster {
                 WriteRequest::Unpin { cid } => Some((*cid, true)),
                 request => request.pinned_cid().map(|cid| (cid, false)),
             };
+            self.check_not_fenced()?;
             let request = self.with_remover(request).await?;
             let mut attempts = Attempts::default();
             let mut pause = RETRY_INTERVAL;

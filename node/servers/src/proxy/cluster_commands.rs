@@ -49,8 +49,9 @@ fn parse_arguments(arguments: &[String]) -> Result<Vec<ContentLink>, ApiError> {
     parsed.map_err(|e| ApiError::internal(format_args!("Error parsing IPFS Path: {e}")))
 }
 
-/// Returns the mode of a pin of the cluster, or `None` if the CID is not pinned.
+/// Returns the latest mode of a pin of the cluster, or `None` if the CID is not pinned.
 async fn pin_mode(cluster: &Cluster, cid: Cid) -> Result<Option<PinMode>, ApiError> {
+    cluster.wait_for_current_pins().await?;
     match cluster.allocation(cid).await {
         Ok(pin) => Ok(Some(pin.spec.mode)),
         Err(ClusterError::NotPinned) => Ok(None),

@@ -50,8 +50,20 @@ pub async fn run(leader: Leader) {
 impl Cluster {
     /// Like [`Leader::has_level`], within the write timeout.
     pub(crate) async fn has_level(&self, level: u32) -> Result<bool, ClusterError> {
-        let deadline = Instant::now() + self.0.settings.write_timeout;
-        Ok(self.0.leader.has_level(level, deadline).await?)
+        self.has_level_within(level, self.0.settings.write_timeout)
+            .await
+    }
+
+    pub(in crate::cluster) async fn has_level_within(
+        &self,
+        level: u32,
+        limit: Duration,
+    ) -> Result<bool, ClusterError> {
+        Ok(self
+            .0
+            .leader
+            .has_level(level, Instant::now() + limit)
+            .await?)
     }
 }
 

@@ -52,7 +52,8 @@ impl Cluster {
             options.replication_factor_min,
             options.replication_factor_max,
         ));
-        let intent = PinIntent::new(Claimant::Operator, self.pin_spec(cid, &options)?, existing);
+        let spec = self.latest_pin_spec(cid, &options).await?;
+        let intent = PinIntent::new(Claimant::Operator, spec, existing);
         self.committed_pin(
             self.write(Box::pin(self.request_for(intent)).await?)
                 .await?,

@@ -67,7 +67,7 @@ impl Cluster {
                 expire_at: options.expire_at,
             },
             None => WriteRequest::Pin {
-                spec: Box::new(self.pin_spec(cid, &options)?),
+                spec: Box::new(self.latest_pin_spec(cid, &options).await?),
                 holders: None,
             },
         };
@@ -87,6 +87,18 @@ impl Cluster {
         ) = self.complete_rules(&options.name, &mut options.metadata, requested)?;
         let spec = options.to_spec(cid, self.0.settings.default_replication);
         spec.map_err(|e| self.replication_error(e, requested))
+    }
+
+    /// Like [`Self::pin_spec`], with the latest factors of a tenant. Former ones would also lower its earlier requests.
+    pub(super) async fn latest_pin_spec(
+        &self,
+        cid: Cid,
+        options: &PinOptions,
+    ) -> Result<PinSpec, ClusterError> {
+        if self.tenant().is_some() {
+            Box::pin(self.wait_for_current_pins()).await?;
+        }
+        self.pin_spec(cid, options)
     }
 
     /// Resolves a path (`/ipfs/…`, `/ipns/…`, `/ipld/…`) and pins its CID.

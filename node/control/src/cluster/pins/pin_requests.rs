@@ -127,7 +127,7 @@ impl Cluster {
             metadata: wanted.meta.clone(),
             ..PinOptions::default()
         };
-        let spec = self.pin_spec(wanted.cid, &options)?;
+        let spec = self.latest_pin_spec(wanted.cid, &options).await?;
         let id = self.next_request_id().await?;
         let op = WriteRequest::AddRequest {
             id,

@@ -97,7 +97,9 @@ impl Cluster {
             (_, true) => return Err(unsupported("shards")),
             _ => {}
         }
-        check_spec(&self.pin_spec(self.0.settings.placeholder_cid, &params.options)?)?;
+        // The quota then also includes the pins that the client has just removed through another peer.
+        let spec = self.latest_pin_spec(self.0.settings.placeholder_cid, &params.options);
+        check_spec(&spec.await?)?;
         let Some(tenant) = self.own_tenant()? else {
             // No filter applies to the origins of the operator's sites.
             return if params.options.origins.is_empty() {
@@ -109,9 +111,7 @@ impl Cluster {
         if tenant.max_size.is_none() {
             return Ok(None);
         }
-        // The client may just have removed pins through another peer.
-        self.wait_for_latest_writes().await?;
-        let (name, tenant) = (tenant.name.clone(), self.own_tenant()?.unwrap_or(tenant));
+        let name = tenant.name.clone();
         let usage = self
             .read_state(move |state| query::tenant_usage(state, &name))
             .await?;

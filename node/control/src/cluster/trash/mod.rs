@@ -190,12 +190,20 @@ impl Cluster {
             Some(_) => Vec::new(),
             None => self.read_state(trash::owners).await?,
         };
+        let enabled = match self
+            .has_level_within(LEVEL_TRASH, super::write::BRIEF_WAIT)
+            .await
+        {
+            // Dry runs ask, too.
+            Err(ClusterError::NoLeader) => false,
+            enabled => enabled?,
+        };
         let quotas = self.tenant().and_then(|name| self.find_tenant(name));
         Ok(TrashInfo {
             has_quota: quotas
                 .is_some_and(|own| own.max_size.is_some() || size.rows * 2 >= own.max_pins),
             tenants: owners.into_iter().flatten().take(LISTED_MAX).collect(),
-            enabled: self.has_trash().await?,
+            enabled,
             rows: size.rows,
             bytes: size.bytes,
             now: self.now().into(),

@@ -14,7 +14,6 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
@@ -43,7 +42,7 @@ use self::{
     unpins::{adjacent_names, sort_unpins},
 };
 use crate::cluster::{
-    Cluster, ClusterError, Commit, ReadConsistency,
+    Cluster, ClusterError, Commit,
     leader::{decision::merge, pin_writes::check_request},
 };
 
@@ -51,9 +50,6 @@ use crate::cluster::{
 const CONCURRENT_WRITES_MAX: usize = 512;
 /// Number of CIDs per read of the state. A read delays the state machine.
 const CIDS_PER_READ: usize = 256;
-/// Maximum time for which a dry run waits for a quorum. Without one, the dry run uses the state of
-/// this peer.
-const DRY_RUN_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Requested change of a pin.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -286,26 +282,6 @@ impl Cluster {
             epoch: self.epoch(),
         });
         Ok((BulkOutcome { results, commit }, details))
-    }
-
-    /// Waits for the latest writes if there is a quorum. Commands that only read also work without one.
-    pub(in crate::cluster) async fn wait_briefly_for_writes(&self) {
-        let _ = self
-            .wait_for_read(ReadConsistency::Linearizable, DRY_RUN_WAIT_MAX)
-            .await;
-    }
-
-    /// Waits until this peer has applied all writes that any peer confirmed before the request.
-    pub(in crate::cluster) async fn wait_for_current_pins(&self) -> Result<(), ClusterError> {
-        let latest = ReadConsistency::Linearizable;
-        self.check_writes_enabled()?;
-        self.check_not_fenced()?;
-        let timeout = self.0.settings.write_timeout;
-        match self.wait_for_read(latest, timeout).await {
-            Ok(_) => Ok(()),
-            Err(ClusterError::Unavailable(_)) => Err(ClusterError::NoLeader),
-            Err(e) => Err(e),
-        }
     }
 }
 
