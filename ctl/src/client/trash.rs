@@ -29,6 +29,12 @@ impl Client {
         }
     }
 
+    /// Like [`Self::trash_info`], with all acknowledged writes. Needs a quorum.
+    pub async fn latest_trash_info(&self) -> Result<TrashInfo, Error> {
+        self.get_object(Method::GET, "/trash/info?consistency=linearizable")
+            .await
+    }
+
     pub async fn trash(&self, selection: &Query) -> Result<ItemStream<TrashEntry>, Error> {
         self.get_stream(Method::GET, &format!("/trash?{selection}"))
             .await

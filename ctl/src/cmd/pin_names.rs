@@ -174,18 +174,9 @@ impl CommandContext {
         Ok(found)
     }
 
-    /// Returns whether all peers know pins with several names.
-    pub(super) async fn keeps_names(&self) -> Result<bool, Error> {
-        Ok(self
-            .client
-            .trash_info()
-            .await?
-            .is_some_and(|info| info.enabled))
-    }
-
     /// Returns the context for the unpin of a name, which spares other names and all versions.
     pub(super) async fn unpinning_names(&self, name: Option<&str>) -> Result<Self, CommandError> {
-        if !self.keeps_names().await? {
+        if !self.has_trash().await? {
             let text = "a peer is too old for the unpin of a name";
             return Err(CommandError::local("selecting the pin", text)
                 .with_hint("use a CID from `ipfs-cluster-ctl pin ls`"));

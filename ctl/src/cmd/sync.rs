@@ -76,7 +76,7 @@ pub(crate) struct SyncArgs {
     allow_empty: bool,
     /// Show the changes without making them
     #[arg(long)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
     /// Make the changes without asking
     #[arg(short, long, conflicts_with = "dry_run")]
     yes: bool,
@@ -275,11 +275,7 @@ impl CommandContext {
         plan.placement = placement;
         plan.file = file.map(|path| path.to_string_lossy().into_owned());
         let is_empty = wanted.is_empty();
-        plan.has_claims = self
-            .client
-            .trash_info()
-            .await?
-            .is_some_and(|info| info.enabled);
+        plan.has_claims = self.has_trash().await?;
         self.compare_pins(&mut plan, &mut wanted).await?;
         if plan.other_lists > 0 && !plan.has_claims && !args.dry_run {
             let text = format!(

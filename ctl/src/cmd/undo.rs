@@ -105,6 +105,17 @@ pub(super) struct Undo<'a> {
 }
 
 impl CommandContext {
+    /// Returns whether all peers have a trash, and with it lists with claims and pins with several names.
+    pub(super) async fn has_trash(&self) -> Result<bool, Error> {
+        match self.client.trash_info().await? {
+            // The peer may only have missed the upgrade.
+            Some(info) if !info.enabled && !self.only_reads => {
+                Ok(self.client.latest_trash_info().await?.enabled)
+            }
+            info => Ok(info.is_some_and(|info| info.enabled)),
+        }
+    }
+
     pub(super) fn undo(&self, reason: Removal) -> Undo<'_> {
         Undo {
             context: self,
@@ -150,11 +161,11 @@ impl Undo<'_> {
             true => "undo for the pins that go to the trash,",
             false => "to get removed content back as ordinary pins",
         };
-        let line = match self.context.client.trash_info().await {
-            Ok(Some(info)) if info.enabled => {
+        let line = match self.context.has_trash().await {
+            Ok(true) => {
                 format!("{purpose} within 7 days: {program} trash restore --removal {id}")
             }
-            Ok(_) => NO_TRASH_WARNING.to_owned(),
+            Ok(false) => NO_TRASH_WARNING.to_owned(),
             Err(Error::Api { code: 403, .. }) => format!(
                 "note: this login cannot use the trash; the owner finds removed content with `ipfs-cluster-ctl trash ls --removal {id}`"
             ),

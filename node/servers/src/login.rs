@@ -140,7 +140,6 @@ impl Login {
         request: &mut Request<B>,
     ) -> Result<(Option<User>, Option<RequestPlace>), Response> {
         let (method, path, headers) = (request.method(), request.uri().path(), request.headers());
-        let tokens = self.cluster.access_tokens();
         let now = wall_clock().0 / 1000;
         let log = |reason: &dyn Display| self.log_refusal(request.extensions().get(), reason);
         // Kubo could serve these paths, too.
@@ -149,6 +148,11 @@ impl Login {
             ServerKind::Ipfs | ServerKind::Proxy => "",
         };
         let is_open = is_open_request(method, open_path);
+        if !is_open {
+            let known = tenants::check_token_is_known(&self.cluster, headers);
+            known.map_err(|error| self.refusal(&error.into(), request))?;
+        }
+        let tokens = self.cluster.access_tokens();
         let limited = match is_open {
             true => Ok(None),
             false => tenants::limited_caller(&self.cluster, headers, !self.users.is_empty(), now),

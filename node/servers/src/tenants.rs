@@ -30,6 +30,22 @@ fn cluster_token(headers: &HeaderMap) -> Option<Vec<u8>> {
     token.starts_with(TOKEN_PREFIX.as_bytes()).then_some(token)
 }
 
+/// Fails if a recovering peer lacks the token of a request. It would refuse a valid one, or without users let a tenant
+/// act as the operator.
+pub(crate) fn check_token_is_known(
+    cluster: &Cluster,
+    headers: &HeaderMap,
+) -> Result<(), ClusterError> {
+    let is_unknown = |secret: Vec<u8>| {
+        cluster.find_limited_token(&secret).is_none()
+            && cluster.access_tokens().find(&secret).is_none()
+    };
+    match cluster.check_recovered() {
+        Err(recovering) if cluster_token(headers).is_some_and(is_unknown) => Err(recovering),
+        _ => Ok(()),
+    }
+}
+
 /// Returns the sender of a request with a limited token. `now` is in seconds since the Unix epoch.
 pub(crate) fn limited_caller(
     cluster: &Cluster,
@@ -69,9 +85,10 @@ pub(crate) fn admit(
             return Err(denied("this token cannot act as another tenant".to_owned()));
         }
         check_scope(caller.name.as_deref(), caller.scope, TokenScope::Admin)?;
-        cluster
-            .find_tenant(&name)
-            .ok_or_else(|| RequestError::from(tenant::unknown(&name)))?;
+        if cluster.find_tenant(&name).is_none() {
+            cluster.check_recovered()?;
+            return Err(RequestError::from(tenant::unknown(&name)).into());
+        }
         caller.limits.tenant = Some(name);
         return Ok(None);
     }

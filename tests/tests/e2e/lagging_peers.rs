@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ipfs_cluster_protocol::api::{tenant::TENANT_HEADER, token::TOKEN_PREFIX};
 use ipfs_cluster_tests::{Cluster, LinkCondition, Peer, Setup, http, random_cid};
 
 use crate::{
@@ -17,19 +18,72 @@ fn patient(peers: usize) -> Setup {
     Setup::with_peers(peers).with_env("CLUSTER_RAFT_WAITFORLEADERTIMEOUT", "50s")
 }
 
+/// Starts a second peer that has no state for some seconds. Returns the port of its REST API.
+async fn add_empty_peer(cluster: &mut Cluster) -> u16 {
+    // The first batch of the log is then large.
+    for _ in 0..40 {
+        let path = format!("/pins/{}?meta-pad={}", random_cid(), "x".repeat(3000));
+        http::ok(cluster.peers[0].request("POST", &path).await).unwrap();
+    }
+    cluster.set_link(0, LinkCondition::Throttle(40_000));
+    let empty = cluster.add().await;
+    cluster.peers[empty].rest_port()
+}
+
+#[test]
+fn empty_peer_denies_no_tenant_and_no_token() {
+    run_test(async {
+        let mut cluster = Cluster::start(patient(1)).await;
+        run(&cluster.peers[0], 0, "tenant create acme");
+        let printed = run(
+            &cluster.peers[0],
+            0,
+            "token create app --tenant acme --scope pin",
+        );
+        let token = printed
+            .split_whitespace()
+            .find(|word| word.starts_with(TOKEN_PREFIX));
+        let port = add_empty_peer(&mut cluster).await;
+        for header in [
+            format!("Authorization: Bearer {}\r\n", token.expect(&printed)),
+            format!("{TENANT_HEADER}: acme\r\n"),
+        ] {
+            let response = http::send(port, "GET", "/tenant", &header, b"")
+                .await
+                .unwrap();
+            // The peer can have caught up by now.
+            assert!(
+                matches!(response.status, 200 | 503),
+                "{header}{}",
+                response.text()
+            );
+        }
+    });
+}
+
+#[test]
+fn dry_run_finds_names_without_a_quorum() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        cluster.wait_for_voters().await;
+        let cid = add(&cluster.peers[0], "name=report", b"report").await;
+        cluster.peers[1..].iter_mut().for_each(Peer::kill);
+        assert_prints(&cluster.peers[0], 0, "pin rm --dry-run report", &[&cid]);
+        assert_prints(
+            &cluster.peers[0],
+            2,
+            "folder rm photos",
+            &["next: start peer2 or peer3"],
+        );
+    });
+}
+
 #[test]
 fn unpin_through_empty_peer_keeps_its_undo() {
     run_test(async {
         let mut cluster = Cluster::start(patient(1)).await;
         let cid = add(&cluster.peers[0], "name=report", b"report").await;
-        // The first batch of the log then takes seconds.
-        for _ in 0..40 {
-            let path = format!("/pins/{}?meta-pad={}", random_cid(), "x".repeat(3000));
-            http::ok(cluster.peers[0].request("POST", &path).await).unwrap();
-        }
-        cluster.set_link(0, LinkCondition::Throttle(40_000));
-        let empty = cluster.add().await;
-        let (port, path) = (cluster.peers[empty].rest_port(), format!("/pins/{cid}"));
+        let (port, path) = (add_empty_peer(&mut cluster).await, format!("/pins/{cid}"));
         let header = format!("X-Cluster-Removal: {REMOVAL}\r\n");
         // The peer cannot always describe the pin that it has removed.
         http::send(port, "DELETE", &path, &header, b"")
@@ -76,6 +130,7 @@ fn version_through_slow_peer_keeps_latest_options() {
 fn save_through_slow_peer_prints_its_undo() {
     with_slow_follower(async |leader, slow| {
         let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("file"), "next").unwrap();
         add(leader, "folder=photos&replication=1&local=true", b"first").await;
         let printed = run(
             slow,
@@ -90,10 +145,24 @@ fn save_through_slow_peer_prints_its_undo() {
 fn tenant_pin_through_slow_peer_has_latest_factors() {
     with_slow_follower(async |leader, slow| {
         run(slow, 0, "tenant create acme --rmin 1 --rmax 1");
-        let cid = random_cid();
-        run(leader, 0, "tenant set acme --rmin 2 --rmax 2");
-        run(slow, 0, &format!("--tenant acme pin add --no-status {cid}"));
-        assert_eq!(latest_pin(leader, &cid).await["replication_factor_min"], 2);
+        // Several CIDs take the route for lists.
+        for (copies, others) in [(2, String::new()), (3, format!(" {}", random_cid()))] {
+            let cid = random_cid();
+            run(
+                leader,
+                0,
+                &format!("tenant set acme --rmin {copies} --rmax {copies}"),
+            );
+            run(
+                slow,
+                0,
+                &format!("--tenant acme pin add --no-status {cid}{others}"),
+            );
+            assert_eq!(
+                latest_pin(leader, &cid).await["replication_factor_min"],
+                copies
+            );
+        }
     });
 }
 

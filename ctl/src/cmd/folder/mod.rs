@@ -199,7 +199,7 @@ impl CommandContext {
         }
         match self.client.latest_folder(name).await {
             // The name can still be that of a pin.
-            Err(error) if !matches!(error.status(), 400 | 403 | 405) => Err(error.into()),
+            Err(error) if !matches!(error.status(), 400 | 405) => Err(error.into()),
             _ => Ok(()),
         }
     }

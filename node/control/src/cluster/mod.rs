@@ -317,7 +317,8 @@ impl Cluster {
     }
 
     /// Returns an error while the state of this peer may be older than before the last stop.
-    pub(crate) fn check_recovered(&self) -> Result<(), ClusterError> {
+    #[doc(hidden)]
+    pub fn check_recovered(&self) -> Result<(), ClusterError> {
         let status = self.0.consensus.status();
         match entries_left(&status.borrow()) {
             Some(entries_left) => Err(ClusterError::Recovering {

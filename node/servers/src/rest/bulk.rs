@@ -118,12 +118,23 @@ fn bulk_options(request: &ApiRequest) -> Result<BulkOptions, ApiError> {
     })
 }
 
+async fn read_lines(
+    request: &mut ApiRequest,
+    defaults: &LineDefaults,
+    bulk: BulkOptions,
+) -> Result<Vec<ParsedLine>, ApiError> {
+    defaults.check(request)?;
+    let body = request.read_body_up_to(BULK_BYTES_MAX).await?;
+    // The lines get the factors of the tenant.
+    if request.cluster.tenant().is_some() {
+        request.cluster.wait_for_bulk(bulk).await?;
+    }
+    parse_lines(&request.cluster, &body, defaults).await
+}
+
 pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, ApiError> {
     let (bulk, defaults) = (bulk_options(&request)?, LineDefaults::of(&request)?);
-    defaults.check(&request)?;
-    let body = request.read_body_up_to(BULK_BYTES_MAX).await?;
-    let lines = parse_lines(&request.cluster, &body, &defaults).await?;
-    drop(body);
+    let lines = read_lines(&mut request, &defaults, bulk).await?;
     let mut result = BulkResult {
         lines: as_u64(lines.len()),
         ..BulkResult::default()

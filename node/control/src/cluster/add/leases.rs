@@ -111,9 +111,7 @@ impl Cluster {
         start: UploadStart,
     ) -> BoxFuture<'_, Result<Option<UploadLease>, ClusterError>> {
         Box::pin(async move {
-            self.check_writes_enabled()?;
-            self.check_not_fenced()?;
-            self.wait_for_latest_writes().await?;
+            self.wait_for_current_pins().await?;
             if !self.has_folders().await? {
                 return Ok(None);
             }

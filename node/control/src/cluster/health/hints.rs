@@ -31,6 +31,7 @@ impl Cluster {
             ClusterError::Recovering { .. } | ClusterError::Unknown(_) => {
                 self.quorum_hint().await.or_else(|| error.hint())
             }
+            ClusterError::Unavailable(reason) if reason.hint.is_none() => self.quorum_hint().await,
             error => error.hint(),
         }
     }

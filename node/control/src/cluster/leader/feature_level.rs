@@ -91,7 +91,8 @@ impl Leader {
         .await
     }
 
-    async fn applied_level(&self) -> Result<u32, WriteError> {
+    /// Returns the level in the state of this peer, which may be behind.
+    pub(in crate::cluster) async fn applied_level(&self) -> Result<u32, WriteError> {
         let level = self.read_state(StateHeader::load).await?.feature_level;
         self.0.feature_level.fetch_max(level, Ordering::Relaxed);
         Ok(level)

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::cluster::{
     Cluster, ClusterError,
     tenants::{SeenPin, hide_errors},
+    write::BRIEF_WAIT,
 };
 
 /// First and maximum time between two counts. The time doubles.
@@ -159,7 +160,7 @@ impl Cluster {
         // Older members confirm with any hash of the last hour.
         if let Some((at, age)) = goal.hashes
             && copies.state == CopiesState::Enough
-            && self.has_level(LEVEL_GROWTH).await?
+            && self.has_level_within(LEVEL_GROWTH, BRIEF_WAIT).await?
         {
             let reading = self
                 .keep_hashed_copies(&pin, &mut info, age.saturating_add(at.elapsed()))

@@ -32,10 +32,10 @@ use ipfs_cluster_protocol::{
     },
     time::Timestamp,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use self::selection::PinList;
-use super::{Cluster, ClusterError, ItemStream};
+use super::{Cluster, ClusterError, ItemStream, write::BRIEF_WAIT};
 
 /// Position of a write in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -252,7 +252,12 @@ impl Cluster {
             }
             ReadConsistency::Linearizable => {
                 let barrier = consensus.read_barrier(deadline).await;
-                barrier.map_err(ClusterError::unavailable)?
+                let index = barrier.map_err(ClusterError::unavailable)?;
+                // The end of a recovery follows a moment later, and the read would fail until then.
+                let mut status = consensus.status();
+                let recovered = status.wait_for(|status| !status.recovering);
+                let _ = timeout_at(deadline.min(Instant::now() + BRIEF_WAIT), recovered).await;
+                index
             }
         };
         Ok(Commit { index, epoch })

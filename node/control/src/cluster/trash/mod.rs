@@ -180,7 +180,7 @@ impl Cluster {
         self
     }
 
-    /// Returns the size of the caller's trash.
+    /// Describes the caller's trash in the local state. Needs no quorum.
     pub async fn trash_info(&self) -> Result<TrashInfo, ClusterError> {
         let tenant = self.tenant().map(str::to_owned);
         let size = self
@@ -190,20 +190,12 @@ impl Cluster {
             Some(_) => Vec::new(),
             None => self.read_state(trash::owners).await?,
         };
-        let enabled = match self
-            .has_level_within(LEVEL_TRASH, super::write::BRIEF_WAIT)
-            .await
-        {
-            // Dry runs ask, too.
-            Err(ClusterError::NoLeader) => false,
-            enabled => enabled?,
-        };
         let quotas = self.tenant().and_then(|name| self.find_tenant(name));
         Ok(TrashInfo {
             has_quota: quotas
                 .is_some_and(|own| own.max_size.is_some() || size.rows * 2 >= own.max_pins),
             tenants: owners.into_iter().flatten().take(LISTED_MAX).collect(),
-            enabled,
+            enabled: self.0.leader.applied_level().await? >= LEVEL_TRASH,
             rows: size.rows,
             bytes: size.bytes,
             now: self.now().into(),

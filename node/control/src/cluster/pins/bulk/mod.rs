@@ -222,6 +222,16 @@ impl Cluster {
             .0)
     }
 
+    /// Waits for the latest writes. A dry run also works without a quorum.
+    #[doc(hidden)]
+    pub async fn wait_for_bulk(&self, options: BulkOptions) -> Result<(), ClusterError> {
+        match options.dry_run {
+            true => self.wait_briefly_for_writes().await,
+            false => self.wait_for_current_pins().await?,
+        }
+        Ok(())
+    }
+
     /// Like [`Self::change_pins`]. Also returns the details.
     #[doc(hidden)]
     pub async fn apply_bulk(
@@ -235,10 +245,7 @@ impl Cluster {
             let commit = None;
             return Ok((BulkOutcome { results, commit }, BulkDetails::default()));
         }
-        match options.dry_run {
-            true => self.wait_briefly_for_writes().await,
-            false => self.wait_for_current_pins().await?,
-        }
+        self.wait_for_bulk(options).await?;
         let mut groups = group_by_cid(changes).into_iter();
         let batches = std::iter::from_fn(|| {
             let batch: Vec<CidChanges> = groups.by_ref().take(CIDS_PER_READ).collect();
