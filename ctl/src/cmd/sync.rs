@@ -76,7 +76,7 @@ pub(crate) struct SyncArgs {
     allow_empty: bool,
     /// Show the changes without making them
     #[arg(long)]
-    pub(super) dry_run: bool,
+    dry_run: bool,
     /// Make the changes without asking
     #[arg(short, long, conflicts_with = "dry_run")]
     yes: bool,

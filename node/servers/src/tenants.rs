@@ -85,8 +85,9 @@ pub(crate) fn admit(
             return Err(denied("this token cannot act as another tenant".to_owned()));
         }
         check_scope(caller.name.as_deref(), caller.scope, TokenScope::Admin)?;
+        let recovered = cluster.check_recovered();
         if cluster.find_tenant(&name).is_none() {
-            cluster.check_recovered()?;
+            recovered?;
             return Err(RequestError::from(tenant::unknown(&name)).into());
         }
         caller.limits.tenant = Some(name);

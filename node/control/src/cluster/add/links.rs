@@ -160,6 +160,7 @@ impl Cluster {
         if self.signer(&grant).is_err() {
             // Another peer may just have created the token.
             self.wait_briefly_for_writes().await;
+            self.check_recovered()?;
         }
         let signer = self.signer(&grant)?;
         let signature = BASE64.decode(signature).unwrap_or_default();
