@@ -155,11 +155,16 @@ impl CommandContext {
                     "next: `ipfs-cluster-ctl token create laptop --tenant {name} --scope pin`"
                 );
             }
-            Some(TenantArgs::Set(flags)) => self.print(
-                self.client
-                    .set_tenant(&flags.name, &flags.settings(true))
-                    .await,
-            )?,
+            Some(TenantArgs::Set(flags)) => {
+                let (name, settings) = (&flags.name, flags.settings(true));
+                self.print(self.client.set_tenant(name, &settings).await)?;
+                let own = self.client.acting_as(Some(name));
+                if (settings.max_size.is_some() || settings.max_pins.is_some())
+                    && matches!(own.trash_info().await, Ok(Some(info)) if info.has_quota && info.rows > 0)
+                {
+                    eprintln!("{}", super::trash::QUOTA_NOTE);
+                }
+            }
             Some(TenantArgs::Ls) => self.print(self.client.tenants().await.map(TenantTable))?,
             Some(TenantArgs::Show { name }) => {
                 let client = self

@@ -183,7 +183,7 @@ impl Text for TrashReport {
     }
 }
 
-pub(super) const QUOTA_NOTE: &str = "note: the trash keeps only the newest pins that fit the quota, so removals can push out earlier ones";
+pub(super) const QUOTA_NOTE: &str = "note: the trash keeps only the newest pins that fit the quota, so removals and a lower quota can push out earlier ones";
 
 /// Names the selected CIDs that a change has not found.
 fn report_unknown(report: &TrashReport) -> ExitReason {

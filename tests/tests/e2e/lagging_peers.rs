@@ -66,9 +66,14 @@ fn dry_run_finds_names_without_a_quorum() {
     run_test(async {
         let mut cluster = Cluster::start(Setup::with_peers(3)).await;
         cluster.wait_for_voters().await;
-        let cid = add(&cluster.peers[0], "name=report", b"report").await;
+        add(&cluster.peers[0], "name=report", b"report").await;
         cluster.peers[1..].iter_mut().for_each(Peer::kill);
-        assert_prints(&cluster.peers[0], 0, "pin rm --dry-run report", &[&cid]);
+        assert_prints(
+            &cluster.peers[0],
+            0,
+            "pin rm --dry-run report",
+            &["1 would be unpinned"],
+        );
         assert_prints(
             &cluster.peers[0],
             2,

@@ -117,6 +117,26 @@ fn restore_names_metadata_that_does_not_return() {
 }
 
 #[test]
+fn notes_for_a_tenant_concern_its_own_pins() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let file = crate::owners::list(peer, "own");
+        run(peer, 0, "tenant create acme");
+        run(peer, 0, &format!("--tenant acme add --name own {file}"));
+        run(peer, 0, "--tenant acme pin rm own");
+        let next = "`ipfs-cluster-ctl --tenant acme pin ls`";
+        assert_prints(peer, 1, "--tenant acme pin rm own", &[next]);
+        assert_prints(
+            peer,
+            0,
+            "tenant set acme --max-size 1MB",
+            &["a lower quota"],
+        );
+    });
+}
+
+#[test]
 fn trash_keeps_names_that_do_not_fit() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;

@@ -161,7 +161,7 @@ fn with_quota_hint(mut error: Error, folder: Option<&FolderInfo>) -> Error {
         && message.contains("quota exceeded")
     {
         *hint = Some(format!(
-            "ask for a larger quota, or save less; `ipfs-cluster-ctl folder set --keep N {name}` frees only what old versions do not share with the newest"
+            "the quota needs room for one more version; raise it, or save less; `ipfs-cluster-ctl folder set --keep N {name}` frees only what old versions do not share with the newest"
         ));
     }
     error
