@@ -25,7 +25,7 @@ use crate::{
     args::help,
     exit::{CommandError, ExitReason},
     output::{
-        Text, format_time,
+        Text, advice, format_time,
         table::{Align, Table, printable},
     },
 };
@@ -201,7 +201,9 @@ impl CommandContext {
             None => return Ok(help(&["key"])),
             Some(KeyArgs::Gen { label }) => {
                 self.print(client.add_key(&label, None).await)?;
-                eprintln!("next: ipfs-cluster-ctl name publish --key {label} CID");
+                advice::print(&format!(
+                    "next: ipfs-cluster-ctl name publish --key {label} CID"
+                ));
             }
             Some(KeyArgs::Import { label, file }) => {
                 let file = read_input("reading the key", &file, IPNS_RECORD_BYTES_MAX as u64)?;

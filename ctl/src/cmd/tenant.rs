@@ -40,7 +40,7 @@ pub(crate) enum TenantArgs {
     Create(SettingFlags),
     /// Change the quotas, factors or domains of a tenant, or suspend it
     ///
-    /// A lower quota removes nothing. New factors apply to later pins.
+    /// A lower quota ends no pin, but deletes the oldest ones in the trash of the tenant until the rest fits. New factors apply to later pins.
     Set(SettingFlags),
     /// List the tenants with their usage
     Ls,
@@ -157,10 +157,11 @@ impl CommandContext {
             }
             Some(TenantArgs::Set(flags)) => {
                 let (name, settings) = (&flags.name, flags.settings(true));
+                let trash = self.client.acting_as(Some(name)).trash_info().await;
                 self.print(self.client.set_tenant(name, &settings).await)?;
-                let own = self.client.acting_as(Some(name));
-                if (settings.max_size.is_some() || settings.max_pins.is_some())
-                    && matches!(own.trash_info().await, Ok(Some(info)) if info.has_quota && info.rows > 0)
+                if let Ok(Some(trash)) = trash
+                    && (settings.max_size.is_some_and(|max| trash.bytes > max)
+                        || settings.max_pins.is_some_and(|max| trash.rows > max))
                 {
                     eprintln!("{}", super::trash::QUOTA_NOTE);
                 }

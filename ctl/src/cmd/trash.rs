@@ -26,7 +26,7 @@ use crate::{
     args::help,
     exit::{CommandError, ExitReason},
     output::{
-        self, Encoding, Text, format_time,
+        self, Encoding, Text, advice, format_time,
         maintenance::leaving_trash,
         table::{Align, printable},
         terminal,
@@ -320,7 +320,7 @@ impl CommandContext {
                 "restoring pins",
                 "the trash has no such pin, or it is already restored",
             );
-            return Err(error.with_hint("list the trash with `ipfs-cluster-ctl trash ls`, and that of a tenant with --tenant; old versions stay in `folder history` until the newest one has its copies"));
+            return Err(error.with_hint("list the trash with `ipfs-cluster-ctl trash ls`; each tenant has its own, and old versions stay in `folder history` until the newest one has its copies"));
         }
         report
             .errors
@@ -357,9 +357,9 @@ impl CommandContext {
         }
         self.encoding.print(&report)?;
         if report.missing > 0 {
-            eprintln!(
+            advice::print(
                 "next: follow the pins with `ipfs-cluster-ctl status`, because large ones take longer; restore collected content from a backup, or add it again. \
-                 Pins that stay in the trash leave it with a further restore"
+                 Pins that stay in the trash leave it with a further restore",
             );
         }
         let exit = report_unknown(&report);

@@ -125,14 +125,15 @@ fn notes_for_a_tenant_concern_its_own_pins() {
         run(peer, 0, "tenant create acme");
         run(peer, 0, &format!("--tenant acme add --name own {file}"));
         run(peer, 0, "--tenant acme pin rm own");
-        let next = "`ipfs-cluster-ctl --tenant acme pin ls`";
-        assert_prints(peer, 1, "--tenant acme pin rm own", &[next]);
         assert_prints(
             peer,
             0,
-            "tenant set acme --max-size 1MB",
-            &["a lower quota"],
+            "--tenant acme key gen k",
+            &["ctl --tenant acme name publish"],
         );
+        let next = "`ipfs-cluster-ctl --tenant acme pin ls`";
+        assert_prints(peer, 1, "--tenant acme pin rm own", &[next]);
+        assert_prints(peer, 0, "tenant set acme --max-size 2B", &["a lower quota"]);
     });
 }
 

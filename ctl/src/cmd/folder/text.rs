@@ -15,7 +15,7 @@ use serde::Serialize;
 use crate::{
     cmd::site::marked_target,
     output::{
-        Text, format_time,
+        Text, advice, format_time,
         table::{Align, Table, printable},
         units::counted,
     },
@@ -76,10 +76,10 @@ pub(super) fn describe_versions(folder: &FolderInfo) -> String {
 
 pub(super) fn warn_if_incomplete(name: &str, version: VersionInfo) -> VersionInfo {
     if version.incomplete {
-        eprintln!(
+        advice::print(&format!(
             "warning: {name}@{} is incomplete: files were unreadable or changing; see `ipfs-cluster-ctl folder history {name}`",
             version.number
-        );
+        ));
     }
     version
 }

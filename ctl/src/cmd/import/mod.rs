@@ -51,7 +51,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::units::counted,
+    output::{advice, units::counted},
 };
 
 const NOTES: &str = "\
@@ -265,7 +265,7 @@ impl CommandContext {
                 },
             };
             eprintln!("note: `ipfs files` does not show the files of Kubo: {problem}");
-            eprintln!("next: run `ipfs-cluster-ctl files import {cid}`");
+            advice::print(&format!("next: run `ipfs-cluster-ctl files import {cid}`"));
         }
     }
 
