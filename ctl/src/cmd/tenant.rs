@@ -40,7 +40,7 @@ pub(crate) enum TenantArgs {
     Create(SettingFlags),
     /// Change the quotas, factors or domains of a tenant, or suspend it
     ///
-    /// A lower quota ends no pin, but deletes the oldest ones in the trash of the tenant until the rest fits. New factors apply to later pins.
+    /// A lower quota ends no pin, but deletes the oldest ones in the trash of the tenant until the rest fits or one is left. New factors apply to later pins.
     Set(SettingFlags),
     /// List the tenants with their usage
     Ls,
@@ -160,6 +160,7 @@ impl CommandContext {
                 let trash = self.client.acting_as(Some(name)).trash_info().await;
                 self.print(self.client.set_tenant(name, &settings).await)?;
                 if let Ok(Some(trash)) = trash
+                    && trash.rows > 1
                     && (settings.max_size.is_some_and(|max| trash.bytes > max)
                         || settings.max_pins.is_some_and(|max| trash.rows > max))
                 {

@@ -17,7 +17,11 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::stderr;
 
 use super::{CommandContext, trash::QUOTA_NOTE};
-use crate::{args::Global, exit::CommandError, output::table::printable};
+use crate::{
+    args::Global,
+    exit::CommandError,
+    output::{advice, table::printable},
+};
 
 /// Time before a command from which the trash is searched for its ID, in milliseconds.
 const SEARCH_MARGIN_MS: u64 = 60_000;
@@ -171,7 +175,7 @@ impl Undo<'_> {
             ),
             Err(error) => return Err(error.into()),
         };
-        bar.suspend(|| eprintln!("{line}"));
+        bar.suspend(|| advice::print(&line));
         require_printed()
     }
 

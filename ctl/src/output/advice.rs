@@ -23,7 +23,8 @@ pub(crate) fn print(line: &str) {
     for part in line.split_inclusive(PROGRAM) {
         let command = part.split([' ', '`']).next().unwrap_or_default();
         // Only the operator gets explanations.
-        let is_owned = OWNED.contains(&command) && !part.starts_with("pin explain");
+        let is_owned = OWNED.contains(&command) && !part.starts_with("pin explain")
+            || part.starts_with("tenant show`");
         if let Some(tenant) = TENANT.get().filter(|_| is_owned && !printed.is_empty()) {
             printed.extend(["--tenant ", tenant, " "]);
         }

@@ -121,10 +121,12 @@ fn notes_for_a_tenant_concern_its_own_pins() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
-        let file = crate::owners::list(peer, "own");
         run(peer, 0, "tenant create acme");
-        run(peer, 0, &format!("--tenant acme add --name own {file}"));
-        run(peer, 0, "--tenant acme pin rm own");
+        for content in ["first", "second"] {
+            let file = crate::owners::list(peer, content);
+            run(peer, 0, &format!("--tenant acme add --name own {file}"));
+            run(peer, 0, "--tenant acme pin rm own");
+        }
         assert_prints(
             peer,
             0,

@@ -47,7 +47,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{claims::describe_kept, table::printable},
+    output::{advice, claims::describe_kept, table::printable},
 };
 
 /// Number of requests in flight.
@@ -137,7 +137,9 @@ impl CommandContext {
             } else {
                 "overview"
             };
-            eprintln!("next: follow the copies with `ipfs-cluster-ctl {command}`");
+            advice::print(&format!(
+                "next: follow the copies with `ipfs-cluster-ctl {command}`"
+            ));
         }
         Ok(match report.failures {
             0 => ExitReason::Success,

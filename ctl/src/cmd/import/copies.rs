@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use crate::{
     cmd::{CommandContext, status::progress_bar},
     exit::CommandError,
-    output::table::printable,
+    output::{advice, table::printable},
 };
 
 /// Maximum length of the CIDs in a request. By default, a peer accepts headers of 4 KiB, including the
@@ -159,7 +159,9 @@ impl CommandContext {
         down.inspect(|down| {
             let [cause, next] = [&down.message, &down.hint].map(|text| printable(text));
             bar.suspend(|| {
-                eprintln!("note: this command waits for all copies, and {cause}\nnext: {next}")
+                advice::print(&format!(
+                    "note: this command waits for all copies, and {cause}\nnext: {next}"
+                ))
             });
         })
         .is_some()

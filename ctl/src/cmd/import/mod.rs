@@ -336,7 +336,7 @@ impl CommandContext {
     fn print_import(&self, report: &ImportReport) -> Result<ExitReason, CommandError> {
         self.encoding.print(report)?;
         for step in report.next_steps() {
-            eprintln!("next: {step}");
+            advice::print(&format!("next: {step}"));
         }
         Ok(report.exit_reason())
     }
