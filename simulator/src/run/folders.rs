@@ -1,7 +1,7 @@
 //! Damages blocks for the clients of folders, and collects their results.
 
 use super::{Run, violated};
-use crate::{invariants::Violation, observe::Observation};
+use crate::{invariants::Violation, observe::Observation, world::HostId};
 
 impl Run {
     /// Flips the requested bits, and marks the folders that the cluster may lose.
@@ -50,6 +50,26 @@ impl Run {
             .find_map(|folder| folder.obstacle.clone())
             .or(open)
             .map_or(Ok(()), Err)
+    }
+
+    /// Returns whether the only allocations of a peer are uploads of versions that no IPFS node has completed. Their
+    /// claims last for an hour, and a leaving peer with a part of them stays that long.
+    pub(super) fn has_only_failed_versions(&self, peer: HostId) -> bool {
+        let (folders, id) = (self.workload.folders(), self.cluster.id(peer));
+        let stored = self.snapshots.values().flat_map(|view| &view.ipfs_pins);
+        let pins = self
+            .newest_snapshot()
+            .into_iter()
+            .flat_map(|state| &state.pins);
+        let mut own = pins
+            .filter(|pin| pin.allocations.iter().any(|p| Some(p) == id.as_ref()))
+            .peekable();
+        own.peek().is_some()
+            && own.all(|pin| {
+                pin.spec.expire_at.is_some()
+                    && folders.roots.contains(&pin.spec.cid)
+                    && !stored.clone().any(|pins| pins.contains(&pin.spec.cid))
+            })
     }
 
     pub(super) fn report_folders(&mut self) {

@@ -219,6 +219,10 @@ impl FolderClient {
             Ok(())
         };
         hash(&job.params, &mut job.entries, &mut find_root).await?;
+        if let Some(root) = root {
+            self.world
+                .note(format_args!("client of {} sends {root}", self.name));
+        }
         self.all.lock().roots.extend(root);
         self.with_folder(|folder| folder.roots.extend(root));
         job.cache = cache.clone();

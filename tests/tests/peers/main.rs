@@ -402,6 +402,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         KUBO,
         uploads::collection_during_upload,
     ),
+    (
+        "upload_repeats_blocks_that_kubo_has_collected",
+        KUBO,
+        uploads::collected_blocks_are_sent_again,
+    ),
     ("acme_secures_new_sites", PEBBLE, acme::sites),
     ("acme_reports_failures_and_recovers", PEBBLE, acme::failures),
     (

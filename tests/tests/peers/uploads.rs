@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use ipfs_cluster_ctl::client::{Client, EntryContent, Target, UploadEntry};
-use ipfs_cluster_protocol::api::add::AddParams;
-use ipfs_cluster_tests::{Cluster, Setup, http, random_bytes, run_test, wait_until};
-use serde_json::Value;
+use ipfs_cluster_protocol::{
+    api::add::AddParams,
+    content::{car::section, options::ImportOptions},
+};
+use ipfs_cluster_tests::{Cluster, Setup, http, import_file, random_bytes, run_test, wait_until};
+use serde_json::{Value, json};
 
 use crate::kubo::KuboDaemon;
 
@@ -55,5 +58,48 @@ pub(crate) fn collection_during_upload() {
         let last = lines.collect::<Vec<_>>().await.pop().unwrap();
         let error = last.unwrap_err().to_string();
         assert!(error.starts_with("upload is incomplete"), "{error}");
+    });
+}
+
+pub(crate) fn collected_blocks_are_sent_again() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let port = cluster.peers[0].rest_port();
+        let post =
+            async |path: &str, body: &[u8]| http::send(port, "POST", path, "", body).await.unwrap();
+        let content = random_bytes(400_000);
+        let (root, blocks) = import_file(&content.clone().into(), &ImportOptions::default());
+        let lease: Value = post("/uploads?folder=photos", b"{}").await.json().unwrap();
+        let [missing, put, finish] = ["missing", "blocks", "finish"]
+            .map(|step| format!("/uploads/{}/{step}", lease["id"].as_str().unwrap()));
+        let send = async |at: usize| {
+            let body = section(&blocks[at].cid, &blocks[at].data);
+            assert_eq!(post(&put, &body).await.status, 204);
+        };
+        let lacking = async |count: usize| -> Vec<usize> {
+            let cids = json!(Vec::from_iter(
+                blocks[..count].iter().map(|block| block.cid)
+            ));
+            post(&missing, cids.to_string().as_bytes())
+                .await
+                .json()
+                .unwrap()
+        };
+        send(0).await;
+        assert!(lacking(1).await.is_empty());
+        assert_eq!(post("/ipfs/gc", b"").await.status, 200);
+        send(1).await;
+        send(2).await;
+
+        let end = json!({"root": root.cid, "size": root.dag_size}).to_string();
+        let refused = post(&finish, end.as_bytes()).await;
+        assert_eq!(refused.status, 412, "{}", refused.text());
+        assert_eq!(lacking(3).await, [0]);
+        send(0).await;
+        assert_eq!(post(&finish, end.as_bytes()).await.status, 200);
+        let pins = kubo.run(&["pin", "ls", "--type=recursive"]);
+        assert!(pins.contains(&root.cid.to_string()), "{pins}");
     });
 }

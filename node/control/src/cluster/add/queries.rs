@@ -55,6 +55,8 @@ pub(super) enum BlockReply {
     Lacks(Cid),
     NoBase,
     DamagedBase,
+    /// A garbage collection may have removed new blocks. Comes only once, so that a long one does not use up the attempts of the client.
+    Collected,
     /// Has the encoding of `BlockAck::Failed`.
     Failed(String),
 }
@@ -65,6 +67,8 @@ struct Arrived {
     /// Part of the blocks in the counter of the peer.
     counted: usize,
     is_limited: bool,
+    /// Result of [`LocalUpload::collected`] at the start, until a check has reported a change.
+    collected: Option<u64>,
     /// Base until the first query within limits, and then its blocks.
     unread_base: Option<Cid>,
     of_base: BlockSet,
@@ -158,6 +162,7 @@ impl LocalUpload {
             (BlockQuery::Begin { base, is_limited }, arrived @ None) => {
                 *arrived = Some(Arrived {
                     is_limited,
+                    collected: Some(self.collected()),
                     unread_base: base,
                     ..Arrived::default()
                 });
@@ -169,12 +174,28 @@ impl LocalUpload {
                     .map(BlockReply::Missing)
             }
             (BlockQuery::Check(end, base), arrived) => {
-                Box::pin(self.check(&end, base, arrived.as_ref().map(|arrived| &arrived.blocks)))
-                    .await
+                let blocks = arrived.as_ref().map(|arrived| &arrived.blocks);
+                let reply = Box::pin(self.check(&end, base, blocks)).await;
+                let is_outdated = |before: &mut u64| *before != self.collected();
+                if let (Ok(BlockReply::Whole(1..)), Some(arrived)) = (&reply, arrived)
+                    && arrived.collected.take_if(is_outdated).is_some()
+                {
+                    return Ok(BlockReply::Collected);
+                }
+                reply
             }
             _ => Err(IpfsError::rejected("unexpected query")),
         };
         reply.map_err(|error| error.to_string())
+    }
+
+    /// Returns a number that grows when a collection may have removed a block of the upload.
+    fn collected(&self) -> u64 {
+        let counter = &self.memory.cluster.uploads().collected;
+        match self.protects_blocks() {
+            true => 0,
+            false => counter.load(Ordering::Relaxed),
+        }
     }
 
     async fn find_missing(

@@ -43,6 +43,8 @@ pub(crate) struct UploadCounters {
     pub(in crate::cluster) bytes: AtomicU64,
     /// Blocks that the running uploads remember.
     pub(super) remembered: AtomicUsize,
+    /// Blocks that garbage collections removed. Kubo also removes those of running uploads.
+    pub(in crate::cluster) collected: AtomicU64,
 }
 
 /// [`BlockBatch`] with a field for the end of the upload, which older peers ignore.

@@ -115,6 +115,10 @@ impl Open {
             BlockReply::Whole(_) => None,
             // This peer fetches the content from the others.
             BlockReply::NoBase if end.uses_base && self.upload.added.is_some() => None,
+            BlockReply::Collected if self.upload.added.is_some() => None,
+            BlockReply::Collected => Some(
+                "a garbage collection of Kubo may have removed blocks of the upload".to_owned(),
+            ),
             BlockReply::Lacks(cid) => Some(format!(
                 "block {cid} is missing, or its link has a wrong size"
             )),

@@ -1,5 +1,7 @@
 //! Garbage collection and size of the members' IPFS repositories.
 
+use std::sync::atomic::Ordering;
+
 use futures::{StreamExt, TryStreamExt};
 use ipfs_cluster_ipfs::{GcEvent, RepoStat};
 use ipfs_cluster_protocol::{
@@ -137,7 +139,10 @@ impl Cluster {
                     break;
                 }
             };
-            removed += u64::from(key.key.is_some());
+            if key.key.is_some() {
+                removed += 1;
+                self.uploads().collected.fetch_add(1, Ordering::Relaxed);
+            }
             if bytes < GC_KEYS_BYTES_MAX {
                 bytes += codec::encoded_len(&key);
                 own.keys.push(key);
