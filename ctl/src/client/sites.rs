@@ -136,7 +136,7 @@ impl Client {
             self.require_site_versions(host).await?;
         }
         // Messages came with the trash.
-        if message.is_some() && self.trash_info().await.is_ok_and(|info| info.is_none()) {
+        if message.is_some() && matches!(self.is_older_peer().await, Ok(true)) {
             return Err(Error::Api {
                 code: 405,
                 message: "the peer is too old for messages of deployments".to_owned(),

@@ -17,22 +17,30 @@ use super::{Client, Error, response::ItemStream};
 impl Client {
     /// Returns the size of the trash, or `None` if the peer is older than all of these calls.
     pub async fn trash_info(&self) -> Result<Option<TrashInfo>, Error> {
-        match self
-            .get_object(
-                Method::GET,
-                &format!("/trash/info?min-index={}", self.last_index()),
-            )
-            .await
-        {
+        self.trash_info_with("").await
+    }
+
+    /// Like [`Self::trash_info`], but never needs a quorum. A peer that is behind may deny the trash.
+    pub async fn local_trash_info(&self) -> Result<Option<TrashInfo>, Error> {
+        self.trash_info_with("&consistency=local").await
+    }
+
+    /// Returns whether the peer is older than all of these calls.
+    pub async fn is_older_peer(&self) -> Result<bool, Error> {
+        Ok(self.local_trash_info().await?.is_none())
+    }
+
+    async fn trash_info_with(&self, parameter: &str) -> Result<Option<TrashInfo>, Error> {
+        let path = format!("/trash/info?min-index={}{parameter}", self.last_index());
+        match self.get_object(Method::GET, &path).await {
             Err(error) if error.is_unsupported() => Ok(None),
             info => info.map(Some),
         }
     }
 
     /// Like [`Self::trash_info`], with all acknowledged writes. Needs a quorum.
-    pub async fn latest_trash_info(&self) -> Result<TrashInfo, Error> {
-        self.get_object(Method::GET, "/trash/info?consistency=linearizable")
-            .await
+    pub async fn latest_trash_info(&self) -> Result<Option<TrashInfo>, Error> {
+        self.trash_info_with("&consistency=linearizable").await
     }
 
     pub async fn trash(&self, selection: &Query) -> Result<ItemStream<TrashEntry>, Error> {

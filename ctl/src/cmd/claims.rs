@@ -17,7 +17,7 @@ use ipfs_cluster_protocol::{
 use super::CommandContext;
 use crate::{
     exit::CommandError,
-    output::{advice, claims::describe_kept, table::printable},
+    output::{claims::describe_kept, table::printable},
 };
 
 /// Maximum number of claims that an unpin prints.
@@ -110,9 +110,7 @@ impl CommandContext {
         }
         if count > PRINTED_CLAIMS_MAX as u64 {
             let count = format_count(count);
-            advice::print(&format!(
-                "next: list all {count} claims: `ipfs-cluster-ctl pin ls {cid}`"
-            ));
+            eprintln!("next: list all {count} claims: `ipfs-cluster-ctl pin ls {cid}`");
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ impl CommandContext {
     /// Asks for the time of the cluster. Older peers do not tell their time.
     pub(super) async fn read_clock(&self) {
         if READING.get().is_none()
-            && let Ok(Some(info)) = self.client.trash_info().await
+            && let Ok(Some(info)) = self.client.local_trash_info().await
             && let Some(time) = info.now.timestamp()
         {
             READING.get_or_init(|| (time, Instant::now()));

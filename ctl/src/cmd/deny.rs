@@ -25,7 +25,7 @@ use crate::{
     args::help,
     exit::{CommandError, ExitReason},
     output::{
-        Text, advice, format_time,
+        Text, format_time,
         table::{Align, Table, printable},
         units::counted,
     },
@@ -129,10 +129,10 @@ fn report_effect(rules: &Rules, result: &DenyResult) -> ExitReason {
             true => "its rule only covers other versions and rewrites",
             false => "its rule denies no file",
         };
-        advice::print(&format!(
+        eprintln!(
             "warning: {} does not exist, so {effect}; look up the name with `ipfs-cluster-ctl ls`",
             printable(path)
-        ));
+        );
     }
     if result.unchecked_paths > 0 {
         eprintln!(

@@ -25,7 +25,7 @@ use crate::{
     args::help,
     exit::{CommandError, ExitReason},
     output::{
-        Text, advice, format_time,
+        Text, format_time,
         table::{Align, Table, printable},
     },
 };
@@ -201,9 +201,7 @@ impl CommandContext {
             None => return Ok(help(&["key"])),
             Some(KeyArgs::Gen { label }) => {
                 self.print(client.add_key(&label, None).await)?;
-                advice::print(&format!(
-                    "next: ipfs-cluster-ctl name publish --key {label} CID"
-                ));
+                eprintln!("next: ipfs-cluster-ctl name publish --key {label} CID");
             }
             Some(KeyArgs::Import { label, file }) => {
                 let file = read_input("reading the key", &file, IPNS_RECORD_BYTES_MAX as u64)?;

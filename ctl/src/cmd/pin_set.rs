@@ -166,7 +166,7 @@ impl CommandContext {
                 .with_hint("add a flag such as --replication 2"));
         }
         // An older peer would take the route for the path of a new pin.
-        if self.client.trash_info().await?.is_none() {
+        if self.client.is_older_peer().await? {
             return Err(
                 CommandError::local(ACTION, "the peer is older than version 0.5.0")
                     .with_hint("upgrade the peers"),

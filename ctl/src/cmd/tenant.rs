@@ -13,6 +13,7 @@ use ipfs_cluster_protocol::{
         tenant::{TenantInfo, TenantSettings, TenantState, parse_domain},
     },
     export::ExportedPin,
+    state::trash::exceeds_quotas,
     tenant::check_name,
     trash::Removal,
     units::{format_count, format_size, parse_size},
@@ -31,6 +32,7 @@ use crate::{
 
 /// Interval at which `tenant rm` asks whether the removal has ended.
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(500);
+const NOT_CONFIRMED: &str = "not confirmed; nothing has changed";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TenantArgs {
@@ -41,7 +43,13 @@ pub(crate) enum TenantArgs {
     /// Change the quotas, factors or domains of a tenant, or suspend it
     ///
     /// A lower quota ends no pin, but deletes the oldest ones in the trash of the tenant until the rest fits or one is left. New factors apply to later pins.
-    Set(SettingFlags),
+    Set {
+        #[command(flatten)]
+        flags: SettingFlags,
+        /// Do not ask for confirmation on a terminal
+        #[arg(short, long)]
+        yes: bool,
+    },
     /// List the tenants with their usage
     Ls,
     /// Show the usage and the settings of a tenant
@@ -155,17 +163,10 @@ impl CommandContext {
                     "next: `ipfs-cluster-ctl token create laptop --tenant {name} --scope pin`"
                 );
             }
-            Some(TenantArgs::Set(flags)) => {
+            Some(TenantArgs::Set { flags, yes }) => {
                 let (name, settings) = (&flags.name, flags.settings(true));
-                let trash = self.client.acting_as(Some(name)).trash_info().await;
+                self.confirm_quotas(name, &settings, yes).await?;
                 self.print(self.client.set_tenant(name, &settings).await)?;
-                if let Ok(Some(trash)) = trash
-                    && trash.rows > 1
-                    && (settings.max_size.is_some_and(|max| trash.bytes > max)
-                        || settings.max_pins.is_some_and(|max| trash.rows > max))
-                {
-                    eprintln!("{}", super::trash::QUOTA_NOTE);
-                }
             }
             Some(TenantArgs::Ls) => self.print(self.client.tenants().await.map(TenantTable))?,
             Some(TenantArgs::Show { name }) => {
@@ -179,6 +180,40 @@ impl CommandContext {
             }
         }
         Ok(ExitReason::Success)
+    }
+
+    /// Warns of quotas that the trash of a tenant exceeds, and asks on a terminal.
+    async fn confirm_quotas(
+        &self,
+        name: &str,
+        settings: &TenantSettings,
+        is_confirmed: bool,
+    ) -> Result<(), CommandError> {
+        if settings.max_size.or(settings.max_pins).is_none() {
+            return Ok(());
+        }
+        // A peer that is behind would not know a new tenant.
+        self.client.latest_trash_info().await?;
+        let trash = self.client.acting_as(Some(name)).trash_info().await?;
+        let Some(trash) = trash.filter(|trash| {
+            exceeds_quotas(
+                trash.rows,
+                trash.bytes,
+                settings.max_pins,
+                settings.max_size,
+            )
+        }) else {
+            return Ok(());
+        };
+        eprintln!(
+            "warning: the trash of {name} has {} pins ({}); a lower quota deletes the oldest ones for good, until the rest fits",
+            format_count(trash.rows),
+            format_size(trash.bytes)
+        );
+        match is_confirmed || !io::stdin().is_terminal() || super::flags::confirm()? {
+            true => Ok(()),
+            false => Err(CommandError::local("changing the tenant", NOT_CONFIRMED)),
+        }
     }
 
     async fn remove_tenant(
@@ -306,7 +341,7 @@ fn confirm_purge(tenant: &TenantInfo) -> Result<(), CommandError> {
         .map_err(|e| refused(e.to_string()))?;
     (answer.trim() == name)
         .then_some(())
-        .ok_or_else(|| refused("not confirmed; nothing has changed".to_owned()))
+        .ok_or_else(|| refused(NOT_CONFIRMED.to_owned()))
 }
 
 fn state_text(state: TenantState) -> &'static str {

@@ -26,7 +26,7 @@ use crate::{
     args::help,
     exit::{CommandError, ExitReason},
     output::{
-        self, Encoding, Text, advice, format_time,
+        self, Encoding, Text, format_time,
         maintenance::leaving_trash,
         table::{Align, printable},
         terminal,
@@ -357,9 +357,9 @@ impl CommandContext {
         }
         self.encoding.print(&report)?;
         if report.missing > 0 {
-            advice::print(
+            eprintln!(
                 "next: follow the pins with `ipfs-cluster-ctl status`, because large ones take longer; restore collected content from a backup, or add it again. \
-                 Pins that stay in the trash leave it with a further restore",
+                 Pins that stay in the trash leave it with a further restore"
             );
         }
         let exit = report_unknown(&report);

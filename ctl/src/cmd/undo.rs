@@ -17,11 +17,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::stderr;
 
 use super::{CommandContext, trash::QUOTA_NOTE};
-use crate::{
-    args::Global,
-    exit::CommandError,
-    output::{advice, table::printable},
-};
+use crate::{args::Global, exit::CommandError, output::table::printable};
 
 /// Time before a command from which the trash is searched for its ID, in milliseconds.
 const SEARCH_MARGIN_MS: u64 = 60_000;
@@ -111,13 +107,11 @@ pub(super) struct Undo<'a> {
 impl CommandContext {
     /// Returns whether all peers have a trash, and with it lists with claims and pins with several names.
     pub(super) async fn has_trash(&self) -> Result<bool, Error> {
-        match self.client.trash_info().await? {
-            // The peer may only have missed the upgrade.
-            Some(info) if !info.enabled && !self.only_reads => {
-                Ok(self.client.latest_trash_info().await?.enabled)
-            }
-            info => Ok(info.is_some_and(|info| info.enabled)),
-        }
+        let info = match self.only_reads {
+            true => self.client.local_trash_info().await?,
+            false => self.client.trash_info().await?,
+        };
+        Ok(info.is_some_and(|info| info.enabled))
     }
 
     pub(super) fn undo(&self, reason: Removal) -> Undo<'_> {
@@ -175,7 +169,7 @@ impl Undo<'_> {
             ),
             Err(error) => return Err(error.into()),
         };
-        bar.suspend(|| advice::print(&line));
+        bar.suspend(|| eprintln!("{line}"));
         require_printed()
     }
 

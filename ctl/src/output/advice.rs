@@ -1,6 +1,8 @@
-//! Prints lines that suggest commands. These keep `--tenant`, or they would act on the content of the operator.
+//! Prints to standard error. Suggested commands keep `--tenant`, or they would act on the content of the operator.
 
 use std::sync::OnceLock;
+
+use ipfs_cluster_runtime::stderr;
 
 use super::table::printable;
 
@@ -16,12 +18,12 @@ pub(crate) fn set_tenant(name: &str) {
     TENANT.get_or_init(|| printable(name));
 }
 
-/// Prints a line to standard error.
-pub(crate) fn print(line: &str) {
+/// Prints the text of `eprint!` and `eprintln!`.
+pub(crate) fn print(text: &str) {
     const PROGRAM: &str = "ipfs-cluster-ctl ";
     let mut printed = String::new();
-    for part in line.split_inclusive(PROGRAM) {
-        let command = part.split([' ', '`']).next().unwrap_or_default();
+    for part in text.split_inclusive(PROGRAM) {
+        let command = part.split([' ', '`', '\n']).next().unwrap_or_default();
         // Only the operator gets explanations.
         let is_owned = OWNED.contains(&command) && !part.starts_with("pin explain")
             || part.starts_with("tenant show`");
@@ -30,5 +32,5 @@ pub(crate) fn print(line: &str) {
         }
         printed.push_str(part);
     }
-    eprintln!("{printed}");
+    stderr::write(format_args!("{printed}"));
 }

@@ -147,6 +147,14 @@ fn save_through_slow_peer_prints_its_undo() {
 }
 
 #[test]
+fn slow_peer_sets_quota_of_new_tenant() {
+    with_slow_follower(async |leader, slow| {
+        run(leader, 0, "tenant create acme");
+        run(slow, 0, "tenant set acme --max-size 1GB");
+    });
+}
+
+#[test]
 fn tenant_pin_through_slow_peer_has_latest_factors() {
     with_slow_follower(async |leader, slow| {
         run(slow, 0, "tenant create acme --rmin 1 --rmax 1");

@@ -283,6 +283,25 @@ fn stored_tenants_previews_and_catalogs_keep_working() {
 }
 
 #[test]
+fn only_a_quorum_denies_the_trash() {
+    let dir = tempfile::tempdir().unwrap();
+    let expected = extract_stored_peers("36a402d2", dir.path());
+    // Without this member, the feature level stays.
+    fs::remove_dir_all(dir.path().join("c2")).unwrap();
+    run_test(async {
+        let mut peers = start(dir.path(), &expected.secret).await;
+        let port = peers[0].rest_port();
+        let info: Value = read(port, "/trash/info").await.json().unwrap();
+        assert_eq!(info["enabled"], false);
+        peers[1].kill();
+        let unknown = http::request(port, "GET", "/trash/info").await.unwrap();
+        assert_eq!(unknown.status, 503, "{}", unknown.text());
+        let local = get(&peers[0], "/trash/info?consistency=local").await;
+        assert_eq!(local["enabled"], false);
+    });
+}
+
+#[test]
 fn stored_token_still_acts_as_its_tenant() {
     let dir = tempfile::tempdir().unwrap();
     let expected = extract_stored_peers("36a402d2", dir.path());

@@ -135,7 +135,11 @@ fn notes_for_a_tenant_concern_its_own_pins() {
         );
         let next = "`ipfs-cluster-ctl --tenant acme pin ls`";
         assert_prints(peer, 1, "--tenant acme pin rm own", &[next]);
-        assert_prints(peer, 0, "tenant set acme --max-size 2B", &["a lower quota"]);
+        run(peer, 0, "tenant set acme --suspended");
+        let printed = run(peer, 0, "tenant set acme --max-size 1MB");
+        assert!(!printed.contains("warning"), "{printed}");
+        let warning = "the trash of acme has 2 pins";
+        assert_prints(peer, 0, "tenant set acme --max-size 2B", &[warning]);
     });
 }
 

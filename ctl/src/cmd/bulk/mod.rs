@@ -47,7 +47,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{advice, claims::describe_kept, table::printable},
+    output::{claims::describe_kept, table::printable},
 };
 
 /// Number of requests in flight.
@@ -137,9 +137,7 @@ impl CommandContext {
             } else {
                 "overview"
             };
-            advice::print(&format!(
-                "next: follow the copies with `ipfs-cluster-ctl {command}`"
-            ));
+            eprintln!("next: follow the copies with `ipfs-cluster-ctl {command}`");
         }
         Ok(match report.failures {
             0 => ExitReason::Success,

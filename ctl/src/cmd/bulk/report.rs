@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::{BulkAction, BulkJob};
 use crate::{
     cmd::{repin::print_replaced, status::progress_bar},
-    output::{Text, advice, table::printable, units::counted},
+    output::{Text, table::printable, units::counted},
 };
 
 /// Maximum number of failed, and of kept lines in the JSON output. Stderr gets all failed lines.
@@ -224,7 +224,7 @@ impl Progress {
         self.bar.suspend(|| {
             eprintln!("{}", describe_failure(failed));
             if is_new {
-                advice::print(&format!("next: {}", failed.hint));
+                eprintln!("next: {}", failed.hint);
             }
         });
     }
@@ -246,14 +246,14 @@ impl Progress {
     pub(super) fn print_stop(&self) {
         let BulkReport { action, mode, .. } = &self.report;
         if self.print_position() && !mode.dry_run {
-            advice::print(&format!(
+            eprintln!(
                 "next: {}",
                 match action {
                     BulkAction::Pin => "repeat the command with --if-absent",
                     BulkAction::Import => "repeat the command to continue",
                     BulkAction::Unpin | BulkAction::Restore => "repeat the command",
                 }
-            ));
+            );
         }
     }
 }

@@ -15,7 +15,7 @@ use serde::Serialize;
 use crate::{
     cmd::site::marked_target,
     output::{
-        Text, advice, format_time,
+        Text, format_time,
         table::{Align, Table, printable},
         units::counted,
     },
@@ -76,10 +76,10 @@ pub(super) fn describe_versions(folder: &FolderInfo) -> String {
 
 pub(super) fn warn_if_incomplete(name: &str, version: VersionInfo) -> VersionInfo {
     if version.incomplete {
-        advice::print(&format!(
+        eprintln!(
             "warning: {name}@{} is incomplete: files were unreadable or changing; see `ipfs-cluster-ctl folder history {name}`",
             version.number
-        ));
+        );
     }
     version
 }

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use crate::{
     cmd::{CommandContext, status::progress_bar},
     exit::CommandError,
-    output::{advice, table::printable},
+    output::table::printable,
 };
 
 /// Maximum length of the CIDs in a request. By default, a peer accepts headers of 4 KiB, including the
@@ -159,9 +159,7 @@ impl CommandContext {
         down.inspect(|down| {
             let [cause, next] = [&down.message, &down.hint].map(|text| printable(text));
             bar.suspend(|| {
-                advice::print(&format!(
-                    "note: this command waits for all copies, and {cause}\nnext: {next}"
-                ))
+                eprintln!("note: this command waits for all copies, and {cause}\nnext: {next}")
             });
         })
         .is_some()

@@ -51,7 +51,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{advice, units::counted},
+    output::units::counted,
 };
 
 const NOTES: &str = "\
@@ -265,7 +265,7 @@ impl CommandContext {
                 },
             };
             eprintln!("note: `ipfs files` does not show the files of Kubo: {problem}");
-            advice::print(&format!("next: run `ipfs-cluster-ctl files import {cid}`"));
+            eprintln!("next: run `ipfs-cluster-ctl files import {cid}`");
         }
     }
 
@@ -336,7 +336,7 @@ impl CommandContext {
     fn print_import(&self, report: &ImportReport) -> Result<ExitReason, CommandError> {
         self.encoding.print(report)?;
         for step in report.next_steps() {
-            advice::print(&format!("next: {step}"));
+            eprintln!("next: {step}");
         }
         Ok(report.exit_reason())
     }

@@ -45,7 +45,7 @@ use super::{
 use crate::{
     args::help,
     exit::{CommandError, ExitReason},
-    output::{advice, format_time, table::printable},
+    output::{format_time, table::printable},
 };
 
 /// Directories into which site generators write.
@@ -330,9 +330,9 @@ impl CommandContext {
         for site in self.client.sites().await.unwrap_or_default() {
             if split_name(&site.target).is_some_and(|(name, _)| name == removed) {
                 let host = printable(&site.host);
-                advice::print(&format!(
+                eprintln!(
                     "warning: {host} follows {removed}; remove it, too, or run `ipfs-cluster-ctl site set {host} TARGET`"
-                ));
+                );
             }
         }
     }

@@ -84,6 +84,7 @@ export const actions = {
         <div class="row even"><label>Maximum size<input name="size" placeholder="Unlimited" value="${typeof old?.max_size === 'number' && exactSize(old.max_size)}"></label>
           <label>Maximum pins<input name="pins" type="number" min="0" placeholder="Default" value="${old?.max_pins}"></label>
           <label>Not fetched yet<input name="pending" type="number" min="0" placeholder="Default" value="${old?.max_pending}"></label></div>
+        ${old && html`<p class="quiet">A lower maximum ends no pin. It deletes the oldest pins in the trash of the tenant for good, until the rest fits.</p>`}
         <label>Domains for sites<textarea name="domains" rows="2" placeholder="example.org or *.example.org, one per line" spellcheck="false">${former.join('\n')}</textarea></label>`,
       async send({ name = known, size, pins, pending, domains }) {
         const typed = domains.split(/[\s,]+/).filter(Boolean);

@@ -32,7 +32,10 @@ fn changed_rows(request: &ApiRequest) -> Result<TrashSelection, ApiError> {
 
 pub(super) async fn info(request: ApiRequest) -> Result<Response, ApiError> {
     request.wait_for_consistency().await?;
-    ok(&request.cluster.trash_info().await?)
+    ok(&match request.query.get("consistency") {
+        "local" => request.cluster.local_trash_info().await?,
+        _ => request.cluster.trash_info().await?,
+    })
 }
 
 pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {

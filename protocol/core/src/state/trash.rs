@@ -176,16 +176,22 @@ pub fn disposals(read: &dyn StateRead) -> Result<Disposals, StoreError> {
     Ok(rows::load(read, Table::Trash, b"d")?.unwrap_or_default())
 }
 
-/// Returns whether a trash exceeds its limits. The newest row always stays.
+/// Returns whether quotas for pins and bytes delete rows of a tenant's trash. The newest row always stays.
+#[doc(hidden)]
+#[must_use]
+pub fn exceeds_quotas(rows: u64, bytes: u64, max_pins: Option<u64>, max_size: Option<u64>) -> bool {
+    rows > 1 && (max_pins.is_some_and(|max| rows > max) || max_size.is_some_and(|max| bytes > max))
+}
+
+/// Returns whether a trash exceeds its limits.
 pub fn is_overfull(read: &dyn StateRead, tenant: Option<&str>) -> Result<bool, StoreError> {
     let TrashSize { rows, bytes } = size(read, tenant)?;
     let quotas = tenant
         .map(|name| query::tenant(read, name))
         .transpose()?
         .flatten();
-    let exceeds = quotas
-        .is_some_and(|own| rows > own.max_pins || own.max_size.is_some_and(|max| bytes > max));
-    Ok(rows > ROWS_MAX || rows > 1 && exceeds)
+    Ok(rows > ROWS_MAX
+        || quotas.is_some_and(|own| exceeds_quotas(rows, bytes, Some(own.max_pins), own.max_size)))
 }
 
 /// ID of a removal, and the number of the last version that it ends. A tenant has the number 0.

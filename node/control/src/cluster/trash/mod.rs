@@ -180,8 +180,15 @@ impl Cluster {
         self
     }
 
-    /// Describes the caller's trash in the local state. Needs no quorum.
+    /// Describes the caller's trash. Only the answer that there is none needs a quorum.
     pub async fn trash_info(&self) -> Result<TrashInfo, ClusterError> {
+        // The local state then agrees with the result.
+        self.has_trash().await?;
+        self.local_trash_info().await
+    }
+
+    /// Like [`Self::trash_info`], but never needs a quorum. A peer that is behind may deny the trash.
+    pub async fn local_trash_info(&self) -> Result<TrashInfo, ClusterError> {
         let tenant = self.tenant().map(str::to_owned);
         let size = self
             .read_state(move |state| trash::size(state, tenant.as_deref()))
