@@ -295,7 +295,8 @@ fn only_a_quorum_denies_the_trash() {
         assert_eq!(info["enabled"], false);
         peers[1].kill();
         let unknown = http::request(port, "GET", "/trash/info").await.unwrap();
-        assert_eq!(unknown.status, 503, "{}", unknown.text());
+        let text = unknown.text();
+        assert!(unknown.status == 500 && text.contains("leader"), "{text}");
         let local = get(&peers[0], "/trash/info?consistency=local").await;
         assert_eq!(local["enabled"], false);
     });

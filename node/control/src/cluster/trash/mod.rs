@@ -180,7 +180,7 @@ impl Cluster {
         self
     }
 
-    /// Describes the caller's trash. Only the answer that there is none needs a quorum.
+    /// Describes the caller's trash. Only the reply that there is none needs a quorum.
     pub async fn trash_info(&self) -> Result<TrashInfo, ClusterError> {
         // The local state then agrees with the result.
         self.has_trash().await?;
