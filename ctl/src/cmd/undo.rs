@@ -21,8 +21,7 @@ use crate::{args::Global, exit::CommandError, output::table::printable};
 
 /// Time before a command from which the trash is searched for its ID, in milliseconds.
 const SEARCH_MARGIN_MS: u64 = 60_000;
-const NO_TRASH_WARNING: &str =
-    "warning: this removal has no undo, because a peer is older than version 0.5.0";
+const NO_TRASH_WARNING: &str = "warning: this removal has no undo, because a peer is older than version 0.5.0, or was until seconds ago";
 
 pub(super) fn new_removal_id() -> RemovalId {
     RandomState::new().hash_one(0).into()

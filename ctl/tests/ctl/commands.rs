@@ -234,7 +234,7 @@ fn commands_send_requests_and_print_text() {
         let run = server.run(&split_args);
         let warning = match args.starts_with("pin rm") {
             true => {
-                "warning: this removal has no undo, because a peer is older than version 0.5.0\n"
+                "warning: this removal has no undo, because a peer is older than version 0.5.0, or was until seconds ago\n"
             }
             // The stub still lists the peer.
             false if args.starts_with("peers rm") => {

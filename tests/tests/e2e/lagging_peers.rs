@@ -72,7 +72,7 @@ fn dry_run_finds_names_without_a_quorum() {
             &cluster.peers[0],
             0,
             "pin rm --dry-run report",
-            &["1 would be unpinned"],
+            &["1 would be unpinned", "no quorum has confirmed"],
         );
         assert_prints(
             &cluster.peers[0],

@@ -135,11 +135,17 @@ fn notes_for_a_tenant_concern_its_own_pins() {
         );
         let next = "`ipfs-cluster-ctl --tenant acme pin ls`";
         assert_prints(peer, 1, "--tenant acme pin rm own", &[next]);
+        let file = crate::owners::list(peer, "twice");
+        for name in ["one", "two"] {
+            run(peer, 0, &format!("--tenant acme add --name {name} {file}"));
+        }
+        let all_names = "run \"--tenant acme pin rm ";
+        assert_prints(peer, 0, "--tenant acme pin rm two", &[all_names]);
         run(peer, 0, "tenant set acme --suspended");
         let printed = run(peer, 0, "tenant set acme --max-size 1MB");
         assert!(!printed.contains("warning"), "{printed}");
-        let warning = "the trash of acme has 2 pins";
-        assert_prints(peer, 0, "tenant set acme --max-size 2B", &[warning]);
+        let warning = "a lower quota deletes the oldest ones";
+        assert_prints(peer, 0, "tenant set acme --max-pins 1", &[warning]);
     });
 }
 

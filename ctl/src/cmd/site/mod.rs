@@ -314,8 +314,13 @@ impl CommandContext {
                 let host = host_argument(&host)?;
                 self.remove_site(&host, preview.as_deref(), unpin).await?;
                 if preview.is_none() {
-                    if unpin {
-                        eprintln!("content that also has a pin, a name or another site stays");
+                    match unpin {
+                        true => {
+                            eprintln!("content that also has a pin, a name or another site stays")
+                        }
+                        false => eprintln!(
+                            "the site is removed; its versions stay as ordinary pins, so the undo is only for previews"
+                        ),
                     }
                     self.warn_of_aliases(&host).await;
                 }

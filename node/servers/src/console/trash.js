@@ -54,7 +54,7 @@ export async function view(_, { q = '', all }) {
 
 /** @type {(info: TrashInfo, how: string) => Html} Tells how to undo a removal, or that it has no undo. */
 export const undoText = ({ enabled }, how) => enabled ? html`<p>${how}</p>`
-  : html`<p class="warn">This removal has no undo, because a peer is older than version 0.5.0. Content that nobody else pins can be lost.</p>`;
+  : html`<p class="warn">This removal has no undo, because a peer is older than version 0.5.0, or was until seconds ago. Content that nobody else pins can be lost.</p>`;
 
 /** @param {TrashReport} report */
 const progressText = ({ rows }) => `${count(rows, 'entry', 'entries')} restored so far. Keep this tab open while the peers check the content.`;

@@ -1,7 +1,7 @@
 //! Replies to the queries of an upload about the blocks on this peer.
 //!
 //! **Invariant:** a block counts as present only if the upload has brought or hashed it, or if it is in
-//! a held base without known damage. Within limits, no reply depends on other blocks than these.
+//! a held base without known damage. Within limits, no reply tells about other blocks than these.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -67,11 +67,28 @@ struct Arrived {
     /// Part of the blocks in the counter of the peer.
     counted: usize,
     is_limited: bool,
-    /// Result of [`LocalUpload::collected`] at the start, until a check has reported a change.
+    /// Result of [`LocalUpload::collected`] at the start or the last check, until one has reported a change.
     collected: Option<u64>,
     /// Base until the first query within limits, and then its blocks.
     unread_base: Option<Cid>,
     of_base: BlockSet,
+}
+
+impl Arrived {
+    /// Corrects the reply to a check, which trusts the list of the blocks.
+    fn after_collections(&mut self, reply: BlockReply, collected: u64) -> BlockReply {
+        match (&reply, self.collected) {
+            // The base keeps all blocks of a DAG that adds nothing.
+            (BlockReply::Whole(0), _) | (_, None) => {}
+            (BlockReply::Whole(_), Some(before)) if before != collected => {
+                self.collected = None;
+                return BlockReply::Collected;
+            }
+            // After a refusal, the client offers all blocks anyway.
+            _ => self.collected = Some(collected),
+        }
+        reply
+    }
 }
 
 /// Upload to the IPFS node of this peer.
@@ -176,13 +193,10 @@ impl LocalUpload {
             (BlockQuery::Check(end, base), arrived) => {
                 let blocks = arrived.as_ref().map(|arrived| &arrived.blocks);
                 let reply = Box::pin(self.check(&end, base, blocks)).await;
-                let is_outdated = |before: &mut u64| *before != self.collected();
-                if let (Ok(BlockReply::Whole(1..)), Some(arrived)) = (&reply, arrived)
-                    && arrived.collected.take_if(is_outdated).is_some()
-                {
-                    return Ok(BlockReply::Collected);
-                }
-                reply
+                reply.map(|reply| match arrived {
+                    Some(arrived) => arrived.after_collections(reply, self.collected()),
+                    None => reply,
+                })
             }
             _ => Err(IpfsError::rejected("unexpected query")),
         };
@@ -303,6 +317,24 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn collection_costs_one_further_offer() {
+        use BlockReply::{Collected, NoBase, Whole};
+        let mut arrived = Arrived {
+            collected: Some(0),
+            ..Arrived::default()
+        };
+        for (checked, collected, reply) in [
+            (NoBase, 1, NoBase),
+            (Whole(9), 1, Whole(9)),
+            (Whole(0), 2, Whole(0)),
+            (Whole(9), 2, Collected),
+            (Whole(9), 3, Whole(9)),
+        ] {
+            assert_eq!(arrived.after_collections(checked, collected), reply);
+        }
+    }
 
     #[test]
     fn tenants_leave_blocks_to_the_operator() {

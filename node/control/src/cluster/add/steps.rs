@@ -120,7 +120,7 @@ impl Open {
                 "a garbage collection of Kubo may have removed blocks of the upload".to_owned(),
             ),
             BlockReply::Lacks(cid) => Some(format!(
-                "block {cid} is missing, or its link has a wrong size"
+                "block {cid} is missing, for example after a garbage collection, or its link has a wrong size"
             )),
             BlockReply::DamagedBase => {
                 Some("the previous version needs a check for damage".to_owned())
