@@ -25,7 +25,9 @@ use crate::{
     args::help,
     exit::{CommandError, ExitReason},
     output::{
-        Text, format_time,
+        Text,
+        advice::word,
+        format_time,
         table::{Align, Table, printable},
     },
 };
@@ -201,7 +203,10 @@ impl CommandContext {
             None => return Ok(help(&["key"])),
             Some(KeyArgs::Gen { label }) => {
                 self.print(client.add_key(&label, None).await)?;
-                eprintln!("next: ipfs-cluster-ctl name publish --key {label} CID");
+                eprintln!(
+                    "next: ipfs-cluster-ctl name publish --key {} CID",
+                    word(&label)
+                );
             }
             Some(KeyArgs::Import { label, file }) => {
                 let file = read_input("reading the key", &file, IPNS_RECORD_BYTES_MAX as u64)?;
@@ -237,7 +242,7 @@ impl CommandContext {
             .find(|name| name.name == key || name.key.as_ref() == Some(&key));
         if !force && found.is_some_and(|name| name.target.is_some()) {
             let error = CommandError::local("deleting the key", "its name is published");
-            let save = format!("save the key: `ipfs-cluster-ctl key export {key}`");
+            let save = format!("save the key: `ipfs-cluster-ctl key export {}`", word(&key));
             return Err(error.with_hint(format!("{save}, then add --force")));
         }
         let tenant = found.and_then(|name| split_label(name.key.as_deref()?).0);

@@ -17,7 +17,10 @@ use ipfs_cluster_protocol::{
 };
 
 use super::{CommandContext, parse_link, searching};
-use crate::{exit::CommandError, output::table::printable};
+use crate::{
+    exit::CommandError,
+    output::{advice::quoted, table::printable},
+};
 
 /// Maximum number of rows of the trash that are compared. One CID can have several.
 const ROWS_MAX: usize = 1000;
@@ -56,10 +59,10 @@ fn unique(
 ) -> Result<Option<Cid>, CommandError> {
     match found {
         Ok(cids) if cids.len() > 1 => {
-            let name = printable(name);
+            let (name, quoted) = (printable(name), quoted(name));
             let first = Vec::from_iter(cids.iter().take(2).map(Cid::to_string)).join(" or ");
             let hint =
-                format!("use a CID such as {first}; see `ipfs-cluster-ctl {list} --name '{name}'`");
+                format!("use a CID such as {first}; see `ipfs-cluster-ctl {list} --name {quoted}`");
             Err(CommandError::local(
                 "selecting the pin",
                 format!("several pins have the name \"{name}\""),

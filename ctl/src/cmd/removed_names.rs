@@ -26,14 +26,12 @@ use ipfs_cluster_protocol::{
 use serde::Serialize;
 
 use super::{
-    CommandContext, cache_directory, item_counter,
-    pin_set::CONCURRENT_EDITS,
-    read_input,
-    undo::{quoted, require_printed},
+    CommandContext, cache_directory, item_counter, pin_set::CONCURRENT_EDITS, read_input,
+    undo::require_printed,
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{Text, table::printable, units::counted},
+    output::{Text, advice::quoted, table::printable, units::counted},
 };
 
 const READING: &str = "reading the names";

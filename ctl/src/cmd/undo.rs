@@ -17,7 +17,11 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::stderr;
 
 use super::{CommandContext, trash::QUOTA_NOTE};
-use crate::{args::Global, exit::CommandError, output::table::printable};
+use crate::{
+    args::Global,
+    exit::CommandError,
+    output::{advice::quoted, table::printable},
+};
 
 /// Time before a command from which the trash is searched for its ID, in milliseconds.
 const SEARCH_MARGIN_MS: u64 = 60_000;
@@ -78,11 +82,6 @@ pub(super) fn program(global: &Global) -> String {
             .map(|name| format!(" --tenant {name}")),
     );
     program
-}
-
-/// Returns a text as one word for a shell.
-pub(super) fn quoted(text: &str) -> String {
-    format!("'{}'", printable(text).replace('\'', r"'\''"))
 }
 
 /// Fails unless the user can have got the printed undo.

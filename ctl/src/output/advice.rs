@@ -1,6 +1,6 @@
-//! Prints to standard error. Suggested commands keep `--tenant`, or they would act on the content of the operator.
+//! Commands that messages suggest. These keep `--tenant`, or they would act on the content of the operator.
 
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 
 use ipfs_cluster_runtime::stderr;
 
@@ -12,13 +12,24 @@ const OWNED: [&str; 13] = [
     "trash",
 ];
 
-/// Starts of a command without its program. Messages also put the names of users' content in quotation marks.
-const OPENINGS: [&str; 6] = ["`", "run \"", "use \"", "with \"", " or \"", " and \""];
-
 static TENANT: OnceLock<String> = OnceLock::new();
 
 pub(crate) fn set_tenant(name: &str) {
     TENANT.get_or_init(|| printable(name));
+}
+
+/// Returns a text as one word for a shell.
+pub(crate) fn quoted(text: &str) -> String {
+    format!("'{}'", printable(text).replace('\'', r"'\''"))
+}
+
+/// Like [`quoted`], but leaves a plain word as it is.
+pub(crate) fn word(text: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "-_./:@".contains(c);
+    match text.chars().all(is_plain) {
+        true => text.to_owned(),
+        false => quoted(text),
+    }
 }
 
 /// Prints the text of `eprint!` and `eprintln!`.
@@ -28,16 +39,29 @@ pub(crate) fn print(text: &str) {
 
 /// Adds the tenant of this run to the commands in a message.
 pub(super) fn with_tenant(text: &str) -> String {
-    TENANT
-        .get()
-        .map_or_else(|| text.to_owned(), |tenant| insert_tenant(text, tenant))
+    let Some(tenant) = TENANT.get() else {
+        return text.to_owned();
+    };
+    let typed = std::env::args_os().filter_map(|argument| argument.into_string().ok());
+    insert_tenant(text, tenant, typed)
 }
 
-fn insert_tenant(text: &str, tenant: &str) -> String {
+/// Leaves quotations of the `typed` arguments as they are.
+fn insert_tenant(text: &str, tenant: &str, typed: impl Iterator<Item = String>) -> String {
+    let mut quotations = Vec::new();
+    for argument in typed.filter(|argument| argument.contains([' ', '`'])) {
+        for form in [
+            format!("\"{argument}\""),
+            format!("{argument:?}"),
+            quoted(&argument),
+        ] {
+            quotations.extend(text.match_indices(&form).map(|(at, _)| at..at + form.len()));
+        }
+    }
     let mut changed = String::new();
     for (at, next) in text.char_indices() {
         let (before, rest) = text.split_at(at);
-        if is_owned_command(before, rest) {
+        if is_owned_command(before, rest) && !quotations.iter().any(|range| range.contains(&at)) {
             changed.extend(["--tenant ", tenant, " "]);
         }
         changed.push(next);
@@ -47,19 +71,26 @@ fn insert_tenant(text: &str, tenant: &str) -> String {
 
 /// Returns whether a command that depends on the tenant starts between two parts of a text.
 fn is_owned_command(before: &str, rest: &str) -> bool {
-    // Without the program, a single word is only the name of a command.
-    let ends: &[char] = match before {
-        _ if before.ends_with("ipfs-cluster-ctl ") => &[' ', '`', '\n'],
-        _ if OPENINGS.iter().any(|opening| before.ends_with(opening)) => &[' '],
-        _ => return false,
-    };
-    let is_next = |command: &&str| {
-        let after = rest.strip_prefix(command);
-        after.is_some_and(|after| after.is_empty() || after.starts_with(ends))
-    };
-    // Only the operator gets explanations.
-    OWNED.iter().any(is_next) && !rest.starts_with("pin explain")
-        || rest.starts_with("tenant show`")
+    static COMMANDS: LazyLock<clap::Command> = LazyLock::new(crate::args::command_tree);
+    let is_code = before.ends_with('`') || before.ends_with("ipfs-cluster-ctl ");
+    if !is_code && !before.ends_with('"') {
+        return false;
+    }
+    let mut words = rest.split([' ', '`', '"', '\n']);
+    match (
+        words.next().unwrap_or_default(),
+        words.next().unwrap_or_default(),
+    ) {
+        // Only the operator gets explanations.
+        ("pin", "explain") => false,
+        ("tenant", _) => rest.starts_with("tenant show`"),
+        (first, _) if !OWNED.contains(&first) => false,
+        _ if is_code => true,
+        // Quotation marks also enclose the names of content.
+        (first, second) => COMMANDS
+            .find_subcommand(first)
+            .is_some_and(|group| group.find_subcommand(second).is_some()),
+    }
 }
 
 #[cfg(test)]
@@ -70,13 +101,21 @@ mod tests {
     fn only_commands_of_an_owner_get_the_tenant() {
         for expected in [
             "next: ipfs-cluster-ctl +name publish CID, or `ipfs-cluster-ctl +ls`",
-            r#"it has the name "site één"; run "+pin rm CID", or use "+pin add" and "+pin rm""#,
-            "`+trash ls` shows those of others; save it with `get`",
+            r#"it has the name "site één"; run "+trash empty CID" and then "+pin rm CID""#,
+            "`+trash ls` shows those of others; save it with `+get`",
+            r#"several pins have the name "pin rm `ls`"; see `+pin ls --name 'pin rm `ls`'`"#,
             "see `ipfs-cluster-ctl overview`, `ipfs-cluster-ctl pin explain CID` or `ipfs files ls`",
             "ipfs-cluster-ctl --tenant e trash restore",
         ] {
-            let changed = insert_tenant(&expected.replace('+', ""), "e");
+            let typed = ["pin rm `ls`".to_owned()].into_iter();
+            let changed = insert_tenant(&expected.replace('+', ""), "e", typed);
             assert_eq!(changed, expected.replace('+', "--tenant e "));
         }
+    }
+
+    #[test]
+    fn words_survive_a_shell() {
+        let words = ["blog", "my blog", "it's"].map(word);
+        assert_eq!(words, ["blog", "'my blog'", r"'it'\''s'"]);
     }
 }

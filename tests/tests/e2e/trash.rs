@@ -144,8 +144,8 @@ fn notes_for_a_tenant_concern_its_own_pins() {
         run(peer, 0, "tenant set acme --suspended");
         let printed = run(peer, 0, "tenant set acme --max-size 1MB");
         assert!(!printed.contains("warning"), "{printed}");
-        let warning = "a lower quota deletes the oldest ones";
-        assert_prints(peer, 0, "tenant set acme --max-pins 1", &[warning]);
+        let warning = ["the trash of acme has 2 pins", "a lower quota deletes"];
+        assert_prints(peer, 0, "tenant set acme --max-size 2B", &warning);
     });
 }
 

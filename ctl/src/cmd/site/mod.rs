@@ -45,7 +45,7 @@ use super::{
 use crate::{
     args::help,
     exit::{CommandError, ExitReason},
-    output::{format_time, table::printable},
+    output::{advice::word, format_time, table::printable},
 };
 
 /// Directories into which site generators write.
@@ -288,8 +288,10 @@ impl CommandContext {
                 switch,
             }) => {
                 let host = host_argument(&host)?;
-                let upload =
-                    format!("upload the directory: `ipfs-cluster-ctl site deploy {target} {host}`");
+                let upload = format!(
+                    "upload the directory: `ipfs-cluster-ctl site deploy {} {host}`",
+                    word(&target)
+                );
                 let hint = Path::new(&target).is_dir().then_some(upload);
                 let target = self.target(&target, hint).await?;
                 self.switch_site(&host, target, &switch).await?;
@@ -314,14 +316,13 @@ impl CommandContext {
                 let host = host_argument(&host)?;
                 self.remove_site(&host, preview.as_deref(), unpin).await?;
                 if preview.is_none() {
-                    match unpin {
-                        true => {
-                            eprintln!("content that also has a pin, a name or another site stays")
+                    let content = match unpin {
+                        true => "content that also has a pin, a name or another site stays",
+                        false => {
+                            "its versions stay as ordinary pins, and its previews are unpinned"
                         }
-                        false => eprintln!(
-                            "the site is removed; its versions stay as ordinary pins, so the undo is only for previews"
-                        ),
-                    }
+                    };
+                    eprintln!("the site is removed; {content}");
                     self.warn_of_aliases(&host).await;
                 }
             }
