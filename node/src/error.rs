@@ -32,7 +32,7 @@ pub enum PeerError {
          ipfs-cluster-service --config {dir} state import pins.json\n\
          where GO is the directory of the Go program, or start without pins: \
          `daemon --start-empty`. Both keep the state of Go IPFS Cluster.",
-        dir = dir.display(),
+        dir = ipfs_cluster_protocol::api::input::shell_word(dir.display()),
         found = found.join(", ")
     )]
     GoState {

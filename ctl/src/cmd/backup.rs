@@ -36,7 +36,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{self, Text, units::counted},
+    output::{self, Text, advice::shell_word, units::counted},
 };
 
 /// Ends of the default names of the parts of a backup.
@@ -371,7 +371,10 @@ impl CommandContext {
                 whole.display()
             );
             // The other parts could bring back more than the user wants.
-            let hint = format!("run `ipfs-cluster-ctl restore {}`", whole.display());
+            let hint = format!(
+                "run `ipfs-cluster-ctl restore {}`",
+                shell_word(whole.display())
+            );
             return Err(CommandError::local("reading the backup", text).with_hint(hint));
         }
         let failed =
@@ -404,7 +407,7 @@ impl CommandContext {
             eprintln!(
                 "note: this file belongs to a backup with content; to bring back the content too, run \
                  `ipfs-cluster-ctl restore {}`",
-                backup.display()
+                shell_word(backup.display())
             );
         }
         let (mut records, is_cut) = records::read_backup(&args)?;

@@ -26,7 +26,7 @@ use crate::{
     exit::{CommandError, ExitReason},
     output::{
         Text,
-        advice::word,
+        advice::shell_word,
         format_time,
         table::{Align, Table, printable},
     },
@@ -205,7 +205,7 @@ impl CommandContext {
                 self.print(client.add_key(&label, None).await)?;
                 eprintln!(
                     "next: ipfs-cluster-ctl name publish --key {} CID",
-                    word(&label)
+                    shell_word(&label)
                 );
             }
             Some(KeyArgs::Import { label, file }) => {
@@ -242,7 +242,10 @@ impl CommandContext {
             .find(|name| name.name == key || name.key.as_ref() == Some(&key));
         if !force && found.is_some_and(|name| name.target.is_some()) {
             let error = CommandError::local("deleting the key", "its name is published");
-            let save = format!("save the key: `ipfs-cluster-ctl key export {}`", word(&key));
+            let save = format!(
+                "save the key: `ipfs-cluster-ctl key export {}`",
+                shell_word(&key)
+            );
             return Err(error.with_hint(format!("{save}, then add --force")));
         }
         let tenant = found.and_then(|name| split_label(name.key.as_deref()?).0);

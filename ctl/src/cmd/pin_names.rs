@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
 use super::{CommandContext, parse_link, searching};
 use crate::{
     exit::CommandError,
-    output::{advice::quoted, table::printable},
+    output::{advice::shell_quoted, table::printable},
 };
 
 /// Maximum number of rows of the trash that are compared. One CID can have several.
@@ -59,7 +59,7 @@ fn unique(
 ) -> Result<Option<Cid>, CommandError> {
     match found {
         Ok(cids) if cids.len() > 1 => {
-            let (name, quoted) = (printable(name), quoted(name));
+            let (name, quoted) = (printable(name), shell_quoted(name));
             let first = Vec::from_iter(cids.iter().take(2).map(Cid::to_string)).join(" or ");
             let hint =
                 format!("use a CID such as {first}; see `ipfs-cluster-ctl {list} --name {quoted}`");

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{Text, advice::quoted, table::printable, units::counted},
+    output::{Text, advice::shell_quoted, table::printable, units::counted},
 };
 
 const READING: &str = "reading the names";
@@ -193,7 +193,7 @@ impl NameUndo {
             Some(file) => file,
             None => {
                 let (path, created) = create_list()?;
-                let (program, path) = (&self.program, quoted(&path.to_string_lossy()));
+                let (program, path) = (&self.program, shell_quoted(&path.to_string_lossy()));
                 eprintln!(
                     "undo for names of pins that stay: {program} trash restore --names {path}"
                 );

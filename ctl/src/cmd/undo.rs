@@ -20,7 +20,7 @@ use super::{CommandContext, trash::QUOTA_NOTE};
 use crate::{
     args::Global,
     exit::CommandError,
-    output::{advice::quoted, table::printable},
+    output::{advice::shell_quoted, table::printable},
 };
 
 /// Time before a command from which the trash is searched for its ID, in milliseconds.
@@ -62,7 +62,7 @@ pub(super) fn program(global: &Global) -> String {
     program.extend(
         global
             .has_host
-            .then(|| format!(" --host {}", quoted(&global.host))),
+            .then(|| format!(" --host {}", shell_quoted(&global.host))),
     );
     for (flag, is_set) in [
         (" --https", global.https),

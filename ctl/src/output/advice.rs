@@ -2,6 +2,7 @@
 
 use std::sync::{LazyLock, OnceLock};
 
+pub(crate) use ipfs_cluster_protocol::api::input::{shell_quoted, shell_word};
 use ipfs_cluster_runtime::stderr;
 
 use super::table::printable;
@@ -12,24 +13,12 @@ const OWNED: [&str; 13] = [
     "trash",
 ];
 
+const PROGRAM: &str = "ipfs-cluster-ctl ";
+
 static TENANT: OnceLock<String> = OnceLock::new();
 
 pub(crate) fn set_tenant(name: &str) {
     TENANT.get_or_init(|| printable(name));
-}
-
-/// Returns a text as one word for a shell.
-pub(crate) fn quoted(text: &str) -> String {
-    format!("'{}'", printable(text).replace('\'', r"'\''"))
-}
-
-/// Like [`quoted`], but leaves a plain word as it is.
-pub(crate) fn word(text: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "-_./:@".contains(c);
-    match text.chars().all(is_plain) {
-        true => text.to_owned(),
-        false => quoted(text),
-    }
 }
 
 /// Prints the text of `eprint!` and `eprintln!`.
@@ -53,7 +42,7 @@ fn insert_tenant(text: &str, tenant: &str, typed: impl Iterator<Item = String>) 
         for form in [
             format!("\"{argument}\""),
             format!("{argument:?}"),
-            quoted(&argument),
+            shell_quoted(&argument),
         ] {
             quotations.extend(text.match_indices(&form).map(|(at, _)| at..at + form.len()));
         }
@@ -62,7 +51,12 @@ fn insert_tenant(text: &str, tenant: &str, typed: impl Iterator<Item = String>) 
     for (at, next) in text.char_indices() {
         let (before, rest) = text.split_at(at);
         if is_owned_command(before, rest) && !quotations.iter().any(|range| range.contains(&at)) {
-            changed.extend(["--tenant ", tenant, " "]);
+            let program = if before.ends_with(PROGRAM) {
+                ""
+            } else {
+                PROGRAM
+            };
+            changed.extend([program, "--tenant ", tenant, " "]);
         }
         changed.push(next);
     }
@@ -72,7 +66,7 @@ fn insert_tenant(text: &str, tenant: &str, typed: impl Iterator<Item = String>) 
 /// Returns whether a command that depends on the tenant starts between two parts of a text.
 fn is_owned_command(before: &str, rest: &str) -> bool {
     static COMMANDS: LazyLock<clap::Command> = LazyLock::new(crate::args::command_tree);
-    let is_code = before.ends_with('`') || before.ends_with("ipfs-cluster-ctl ");
+    let is_code = before.ends_with('`') || before.ends_with(PROGRAM);
     if !is_code && !before.ends_with('"') {
         return false;
     }
@@ -87,6 +81,7 @@ fn is_owned_command(before: &str, rest: &str) -> bool {
         (first, _) if !OWNED.contains(&first) => false,
         _ if is_code => true,
         // Quotation marks also enclose the names of content.
+        _ if before.ends_with("name \"") || before.ends_with("named \"") => false,
         (first, second) => COMMANDS
             .find_subcommand(first)
             .is_some_and(|group| group.find_subcommand(second).is_some()),
@@ -101,21 +96,16 @@ mod tests {
     fn only_commands_of_an_owner_get_the_tenant() {
         for expected in [
             "next: ipfs-cluster-ctl +name publish CID, or `ipfs-cluster-ctl +ls`",
-            r#"it has the name "site één"; run "+trash empty CID" and then "+pin rm CID""#,
-            "`+trash ls` shows those of others; save it with `+get`",
-            r#"several pins have the name "pin rm `ls`"; see `+pin ls --name 'pin rm `ls`'`"#,
+            r#"it has the name "site rm één"; run "*trash empty CID" and then "*pin rm CID""#,
+            "`*trash ls` shows those of \"site x\"; save it with `*get`",
+            r#"several pins have the name "pin rm `ls`"; see `*pin ls --name 'pin rm `ls`'`"#,
             "see `ipfs-cluster-ctl overview`, `ipfs-cluster-ctl pin explain CID` or `ipfs files ls`",
             "ipfs-cluster-ctl --tenant e trash restore",
         ] {
             let typed = ["pin rm `ls`".to_owned()].into_iter();
-            let changed = insert_tenant(&expected.replace('+', ""), "e", typed);
+            let changed = insert_tenant(&expected.replace(['+', '*'], ""), "e", typed);
+            let expected = expected.replace('*', "ipfs-cluster-ctl +");
             assert_eq!(changed, expected.replace('+', "--tenant e "));
         }
-    }
-
-    #[test]
-    fn words_survive_a_shell() {
-        let words = ["blog", "my blog", "it's"].map(word);
-        assert_eq!(words, ["blog", "'my blog'", r"'it'\''s'"]);
     }
 }

@@ -3,6 +3,7 @@
 use std::{path::Path, process::ExitCode};
 
 use ipfs_cluster_control::config::{Config, IpfsConnector};
+use ipfs_cluster_protocol::api::input::shell_word;
 use multiaddr::{Multiaddr, Protocol};
 
 use super::{
@@ -76,16 +77,6 @@ fn reachable(addresses: Vec<Multiaddr>) -> (Vec<Multiaddr>, bool) {
     }
     others.truncate(ADDRESSES_MAX);
     (others, is_only_local)
-}
-
-fn shell_word(text: &str) -> String {
-    match text
-        .bytes()
-        .all(|b| b.is_ascii_alphanumeric() || b"-./:_".contains(&b))
-    {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
 }
 
 /// Returns the commands that create and start the new peer. With the Debian package, its unit starts

@@ -3,7 +3,7 @@
 //! Editors, spreadsheets and PowerShell write a byte order mark before the text, or UTF-16. Copied
 //! values have line ends, spaces or quotes around them. All readers of such text start here.
 
-use std::{borrow::Cow, io};
+use std::{borrow::Cow, fmt::Display, io};
 
 use encoding_rs::{Encoding, UTF_8};
 use encoding_rs_io::DecodeReaderBytesBuilder;
@@ -51,11 +51,36 @@ pub fn printable(text: &str) -> String {
     text.replace(is_control, " ")
 }
 
+/// Returns a text as one word for a shell, always in quotes.
+#[doc(hidden)]
+#[must_use]
+pub fn shell_quoted(text: &str) -> String {
+    format!("'{}'", printable(text).replace('\'', r"'\''"))
+}
+
+/// Like [`shell_quoted`], but leaves a plain word as it is.
+#[doc(hidden)]
+#[must_use]
+pub fn shell_word(text: impl Display) -> String {
+    let text = text.to_string();
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-./:_@".contains(c);
+    match !text.is_empty() && text.chars().all(is_plain) {
+        true => text,
+        false => shell_quoted(&text),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Read;
 
     use super::*;
+
+    #[test]
+    fn words_survive_a_shell() {
+        let words = ["blog", "", "my blog", "it's"].map(shell_word);
+        assert_eq!(words, ["blog", "''", "'my blog'", r"'it'\''s'"]);
+    }
 
     fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
         let mark = std::iter::once(0xfeff);

@@ -139,10 +139,10 @@ fn notes_for_a_tenant_concern_its_own_pins() {
         for name in ["one", "two"] {
             run(peer, 0, &format!("--tenant acme add --name {name} {file}"));
         }
-        let all_names = "run \"--tenant acme pin rm ";
+        let all_names = "run \"ipfs-cluster-ctl --tenant acme pin rm ";
         assert_prints(peer, 0, "--tenant acme pin rm two", &[all_names]);
         run(peer, 0, "tenant set acme --suspended");
-        let printed = run(peer, 0, "tenant set acme --max-size 1MB");
+        let printed = run(peer, 0, "tenant set acme --max-size 1MB --max-pins 2");
         assert!(!printed.contains("warning"), "{printed}");
         let warning = ["the trash of acme has 2 pins", "a lower quota deletes"];
         assert_prints(peer, 0, "tenant set acme --max-size 2B", &warning);

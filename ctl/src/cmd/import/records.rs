@@ -12,13 +12,13 @@ use super::account::Account;
 use crate::{
     cmd::backup::{drop_unrestorable, read_records},
     exit::CommandError,
-    output::units::counted,
+    output::{advice::shell_word, units::counted},
 };
 
 /// Adds a gap for the tokens of a backup that a restore leaves out. `pins` is its file.
 pub(super) fn report_revoked(tokens: &[String], pins: &Path, account: &mut Account) {
     if !tokens.is_empty() {
-        let (names, pins) = (tokens.join(", "), pins.display());
+        let (names, pins) = (tokens.join(", "), shell_word(pins.display()));
         let problem = format!("tokens that may have been revoked are left out: {names}");
         let next =
             format!("to take the tokens, run `ipfs-cluster-ctl restore --revoked-tokens {pins}`");
@@ -44,7 +44,7 @@ pub(super) async fn compare_records(
     let mut kinds = Vec::from_iter(kinds.map(|(kind, count)| counted(*count, kind)));
     kinds.extend(result.errors.into_iter().take(1));
     if !kinds.is_empty() {
-        let (pins, kinds) = (pins.display(), kinds.join(", "));
+        let (pins, kinds) = (shell_word(pins.display()), kinds.join(", "));
         let problem = format!("records of {pins} are missing or different here: {kinds}");
         let next = format!("take them with `ipfs-cluster-ctl restore --overwrite {pins}`");
         account.add_gap(0, problem, next);

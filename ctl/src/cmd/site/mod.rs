@@ -45,7 +45,7 @@ use super::{
 use crate::{
     args::help,
     exit::{CommandError, ExitReason},
-    output::{advice::word, format_time, table::printable},
+    output::{advice::shell_word, format_time, table::printable},
 };
 
 /// Directories into which site generators write.
@@ -290,7 +290,7 @@ impl CommandContext {
                 let host = host_argument(&host)?;
                 let upload = format!(
                     "upload the directory: `ipfs-cluster-ctl site deploy {} {host}`",
-                    word(&target)
+                    shell_word(&target)
                 );
                 let hint = Path::new(&target).is_dir().then_some(upload);
                 let target = self.target(&target, hint).await?;
@@ -317,7 +317,9 @@ impl CommandContext {
                 self.remove_site(&host, preview.as_deref(), unpin).await?;
                 if preview.is_none() {
                     let content = match unpin {
-                        true => "content that also has a pin, a name or another site stays",
+                        true => {
+                            "its versions are unpinned, but content that also has a pin, a name or another site stays"
+                        }
                         false => {
                             "its versions stay as ordinary pins, and its previews are unpinned"
                         }

@@ -24,7 +24,7 @@ use ipfs_cluster_protocol::{
     api::{
         backup::{BackupSummary, RecordBackup},
         blocks::BlockResult,
-        input::printable,
+        input::{printable, shell_word},
     },
     catalog::CatalogEntry,
     content::ipns::format_name,
@@ -204,7 +204,10 @@ fn report(dir: &Path, list: &List, run: &Finished) -> ExitCode {
             counted(list.unfetched, "pin")
         );
     }
-    eprintln!("next: `ipfs-cluster-ctl restore {}`", dir.display());
+    eprintln!(
+        "next: `ipfs-cluster-ctl restore {}`",
+        shell_word(dir.display())
+    );
     eprintln!(
         "note: the pins have no metadata, and followers drop what a new catalog lacks; count with `catalog create --dry-run` first"
     );

@@ -12,7 +12,10 @@ use std::{
 };
 
 use ipfs_cluster_control::features::catalogs::follower::{CatalogFollower, FollowStatus, PinState};
-use ipfs_cluster_protocol::{api::input::printable, units::format_size};
+use ipfs_cluster_protocol::{
+    api::input::{printable, shell_word},
+    units::format_size,
+};
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::sleep;
 
@@ -147,7 +150,7 @@ impl CommandContext {
             .unwrap_or_default();
         if !is_running {
             problems.push(
-                format!("the follower does not run; start it with `ipfs-cluster-service --config {} follow`", dir.display())
+                format!("the follower does not run; start it with `ipfs-cluster-service --config {} follow`", shell_word(dir.display()))
             );
         } else if saved.is_none() {
             problems.push(format!(

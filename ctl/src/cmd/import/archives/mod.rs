@@ -26,7 +26,7 @@ use super::{account::Account, lists::Lists};
 use crate::{
     cmd::{CommandContext, bulk::BulkJob},
     exit::CommandError,
-    output::{advice::word, units::counted},
+    output::{advice::shell_word, units::counted},
 };
 
 /// Maximum number of nested directories with archives.
@@ -109,7 +109,7 @@ fn check_not_of_export(cars: &[PathBuf], account: &mut Account) -> Result<(), Co
             Ok(Some(_)) => {
                 let text =
                     format!("{name} is a backup, whose archives lack names, options and sites");
-                let hint = format!("run `ipfs-cluster-ctl restore {}`", word(&name.to_string()));
+                let hint = format!("run `ipfs-cluster-ctl restore {}`", shell_word(&name));
                 return Err(CommandError::local("reading the source", text).with_hint(hint));
             }
             Err(_) => {
