@@ -8,9 +8,9 @@ use ipfs_cluster_runtime::stderr;
 use super::table::printable;
 
 /// Commands whose content belongs to an owner.
-const OWNED: [&str; 13] = [
-    "add", "cat", "files", "folder", "get", "import", "key", "ls", "name", "pin", "site", "status",
-    "trash",
+const OWNED: [&str; 17] = [
+    "add", "backup", "cat", "export", "files", "folder", "get", "import", "key", "ls", "name",
+    "pin", "restore", "site", "status", "token", "trash",
 ];
 
 const PROGRAM: &str = "ipfs-cluster-ctl ";
@@ -70,15 +70,16 @@ fn is_owned_command(before: &str, rest: &str) -> bool {
     if !is_code && !before.ends_with('"') {
         return false;
     }
-    let mut words = rest.split([' ', '`', '"', '\n']);
+    let command = rest.split(['`', '"', '\n']).next().unwrap_or_default();
+    let mut words = command.split(' ');
     match (
         words.next().unwrap_or_default(),
         words.next().unwrap_or_default(),
     ) {
         // Only the operator gets explanations.
         ("pin", "explain") => false,
-        ("tenant", _) => rest.starts_with("tenant show`"),
-        (first, _) if !OWNED.contains(&first) => false,
+        ("tenant", _) => command == "tenant show",
+        (first, _) if !OWNED.contains(&first) || command.contains("--tenant") => false,
         _ if is_code => true,
         // Quotation marks also enclose the names of content.
         _ if before.ends_with("name \"") || before.ends_with("named \"") => false,
@@ -101,6 +102,7 @@ mod tests {
             r#"several pins have the name "pin rm `ls`"; see `*pin ls --name 'pin rm `ls`'`"#,
             "see `ipfs-cluster-ctl overview`, `ipfs-cluster-ctl pin explain CID` or `ipfs files ls`",
             "ipfs-cluster-ctl --tenant e trash restore",
+            "`ipfs-cluster-ctl +restore --overwrite FILE`, `*token revoke NAME` or `token create a --tenant e`",
         ] {
             let typed = ["pin rm `ls`".to_owned()].into_iter();
             let changed = insert_tenant(&expected.replace(['+', '*'], ""), "e", typed);

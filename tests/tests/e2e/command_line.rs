@@ -211,7 +211,8 @@ fn table_of_pins_tells_versions_apart() {
             run(peer, 0, &save);
         }
         assert_prints(peer, 0, "status work@1", &["PINNED"]);
-        assert_prints(peer, 1, "pin rm work@1", &["folder rm"]);
+        assert_prints(peer, 1, "pin rm work@1", &["folder rm work@1`"]);
+        assert_prints(peer, 1, "pin rm work@latest", &["folder rm work@NUMBER"]);
         let table = on_terminal(peer, 120, "pin ls");
         assert!(
             table.contains("work@1 ") && table.contains("work@2 "),

@@ -12,7 +12,9 @@ use futures::TryStreamExt;
 use ipfs_cluster_consensus::{OfflinePeer, storage::DataDir};
 use ipfs_cluster_control::config::Identity;
 use ipfs_cluster_ipfs::embedded::Embedded;
-use ipfs_cluster_protocol::{content::EMPTY_DIRECTORY, id::PinSeq, state::query};
+use ipfs_cluster_protocol::{
+    api::input::shell_word, content::EMPTY_DIRECTORY, id::PinSeq, state::query,
+};
 use serde_json::json;
 
 use super::{failed, printable};
@@ -84,7 +86,7 @@ async fn list_outside_pins(
     println!(
         "The cluster does not know {count} of the pins, so it neither replicates nor exports them. \
          To change this, run `ipfs-cluster-ctl import --wait {}` after the start of the peer.",
-        path.display()
+        shell_word(path.display())
     );
     Ok(())
 }
