@@ -76,10 +76,10 @@ fn is_owned_command(before: &str, rest: &str) -> bool {
         words.next().unwrap_or_default(),
         words.next().unwrap_or_default(),
     ) {
-        // Only the operator gets explanations.
-        ("pin", "explain") => false,
+        // Only the operator gets explanations, and the token of a tenant may not suffice.
+        ("pin", "explain") | ("token", "create") => false,
         ("tenant", _) => command == "tenant show",
-        (first, _) if !OWNED.contains(&first) || command.contains("--tenant") => false,
+        (first, _) if !OWNED.contains(&first) || command.contains(" --tenant ") => false,
         _ if is_code => true,
         // Quotation marks also enclose the names of content.
         _ if before.ends_with("name \"") || before.ends_with("named \"") => false,

@@ -213,7 +213,10 @@ fn warn_of_excess_versions(folders: &BTreeMap<String, RestoredFolder>) {
 pub(super) fn existing(count: u64) -> String {
     match count {
         0 => String::new(),
-        _ => format!("; the cluster already has {}", format_count(count)),
+        _ => format!(
+            "; the cluster already has {}, which can differ from the backup unless you use --overwrite",
+            format_count(count)
+        ),
     }
 }
 

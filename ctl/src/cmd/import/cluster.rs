@@ -172,7 +172,7 @@ async fn check_records(service: &Service, target: &Client, intake: &mut Intake<'
             intake.account.add_gap(
                 0,
                 format!("{name} has {kind} that this cluster lacks: {missing}"),
-                "run `ipfs-cluster-ctl backup --content DIR` on the old cluster, and restore that directory",
+                "make a backup of the whole old cluster with --content DIR, and restore that directory",
             );
         }
     }
