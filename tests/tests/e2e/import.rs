@@ -263,7 +263,7 @@ fn sharded_pins_move_and_sites_are_gaps() {
         let import = ["import", "--wait", &address];
         let (code, out, err) = peer.ctl(&import);
         assert!(
-            code == 4 && err.contains("backup --content DIR"),
+            code == 4 && err.contains("with --content DIR"),
             "{out}{err}"
         );
         for text in [

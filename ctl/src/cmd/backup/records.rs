@@ -214,7 +214,7 @@ pub(super) fn existing(count: u64) -> String {
     match count {
         0 => String::new(),
         _ => format!(
-            "; the cluster already has {}, which can differ from the backup unless you use --overwrite",
+            "; the cluster already has {}, which can differ from the backup",
             format_count(count)
         ),
     }
