@@ -183,7 +183,7 @@ impl PinSpec {
 /// Limits the claims that an unpin ends. The default has no limits.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UnpinScope {
-    /// Whether the unpin ends no version of a website.
+    /// Whether the unpin ends no version of a website, and no upload of one.
     pub keeps_versions: bool,
     /// If not empty, the unpin only takes this name from the claims. A claim ends with its last name, and no version ends.
     pub name: String,
@@ -202,7 +202,7 @@ impl UnpinScope {
     /// Returns whether the unpin ends a claim or takes a name from it.
     pub(crate) fn includes(&self, claim: &Claim) -> bool {
         match claim.owner {
-            Owner::Version(..) => *self == Self::default(),
+            Owner::Version(..) | Owner::Deployment(_) => *self == Self::default(),
             _ => self.name.is_empty() || self.names().any(|name| claim.spec.has_name(name)),
         }
     }
@@ -215,7 +215,7 @@ impl UnpinScope {
 
     pub(crate) fn ends(&self, claim: &Claim) -> bool {
         match claim.owner {
-            Owner::Version(..) => self.includes(claim),
+            Owner::Version(..) | Owner::Deployment(_) => self.includes(claim),
             _ => {
                 self.name.is_empty()
                     || claim

@@ -1,7 +1,9 @@
 //! Damages blocks for the clients of folders, and collects their results.
 
+use std::collections::BTreeSet;
+
 use super::{Run, violated};
-use crate::{invariants::Violation, observe::Observation, world::HostId};
+use crate::{invariants::Violation, observe::Observation};
 
 impl Run {
     /// Flips the requested bits, and marks the folders that the cluster may lose.
@@ -52,24 +54,18 @@ impl Run {
             .map_or(Ok(()), Err)
     }
 
-    /// Returns whether the only allocations of a peer are uploads of versions that no IPFS node has completed. Their
-    /// claims last for an hour, and a leaving peer with a part of them stays that long.
-    pub(super) fn has_only_failed_versions(&self, peer: HostId) -> bool {
-        let (folders, id) = (self.workload.folders(), self.cluster.id(peer));
+    /// Unpins the uploads of versions that no IPFS node has completed. A leaving peer with a part of them would stay
+    /// until they expire.
+    pub(super) fn give_up_failed_versions(&self) {
         let stored = self.snapshots.values().flat_map(|view| &view.ipfs_pins);
         let pins = self
             .newest_snapshot()
             .into_iter()
             .flat_map(|state| &state.pins);
-        let mut own = pins
-            .filter(|pin| pin.allocations.iter().any(|p| Some(p) == id.as_ref()))
-            .peekable();
-        own.peek().is_some()
-            && own.all(|pin| {
-                pin.spec.expire_at.is_some()
-                    && folders.roots.contains(&pin.spec.cid)
-                    && !stored.clone().any(|pins| pins.contains(&pin.spec.cid))
-            })
+        let temporary = pins.filter(|pin| pin.spec.expire_at.is_some());
+        let mut roots = BTreeSet::from_iter(temporary.map(|pin| pin.spec.cid));
+        roots.retain(|root| !stored.clone().any(|pins| pins.contains(root)));
+        self.workload.give_up_versions(&self.sim, &roots);
     }
 
     pub(super) fn report_folders(&mut self) {

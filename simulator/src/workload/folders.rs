@@ -37,6 +37,7 @@ use crate::{
 const START_INTERVAL_US: Micros = 500_000;
 const TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(300);
+const TENANT: &str = "folders";
 const NIGHTS: usize = 4;
 /// With this many chunks, a client asks before it sends.
 const FILES: usize = 3;
@@ -106,23 +107,47 @@ impl Workload {
 
     /// Gives an idle client the next folder.
     pub(super) fn step_folders(&self, sim: &Simulation) {
-        let (now, number) = (sim.now(), sim.now() / START_INTERVAL_US);
+        let now = sim.now();
         if now.is_multiple_of(START_INTERVAL_US)
             && self.folders().busy.len() < self.folders.clients
             && let Some(host) = sim.host(self.host)
         {
-            self.folders().busy.entry(number).or_default().started_at = now;
-            let client = FolderClient {
-                number,
-                name: format!("folder{number}"),
-                tenant: number.is_multiple_of(3).then_some("folders"),
-                rng: Rng::new(self.folders.seed ^ (number << 32), "folder").into(),
-                peers: self.peers.len(),
-                clients: self.clients.clone(),
-                all: self.folders.clone(),
-                world: sim.world().clone(),
-            };
-            host.spawn(now, client.run());
+            host.spawn(now, self.folder_client(sim).run());
+        }
+    }
+
+    /// Lets the operator unpin those of the CIDs that clients have uploaded, as soon as all of these have finished.
+    pub(crate) fn give_up_versions(&self, sim: &Simulation, cids: &BTreeSet<Cid>) {
+        let roots = cids & &self.folders().roots;
+        if !roots.is_empty()
+            && self.folders().busy.is_empty()
+            && let Some(host) = sim.host(self.host)
+        {
+            let mut client = self.folder_client(sim);
+            client.with_folder(|folder| folder.roots = roots);
+            host.spawn(sim.now(), async move {
+                for tenant in [None, Some(TENANT)] {
+                    client.tenant = tenant;
+                    client.unpin_roots().await;
+                }
+                client.all.lock().busy.remove(&client.number);
+            });
+        }
+    }
+
+    /// Returns the client of a new folder, which is busy from now on.
+    fn folder_client(&self, sim: &Simulation) -> FolderClient {
+        let number = sim.now() / START_INTERVAL_US;
+        self.folders().busy.entry(number).or_default().started_at = sim.now();
+        FolderClient {
+            number,
+            name: format!("folder{number}"),
+            tenant: number.is_multiple_of(3).then_some(TENANT),
+            rng: Rng::new(self.folders.seed ^ (number << 32), "folder").into(),
+            peers: self.peers.len(),
+            clients: self.clients.clone(),
+            all: self.folders.clone(),
+            world: sim.world().clone(),
         }
     }
 }
@@ -241,7 +266,7 @@ impl FolderClient {
         Ok((report.root, report.cache))
     }
 
-    /// At times removes the folder or a version, and collects garbage. Returns whether it has removed the folder.
+    /// At times removes the folder, a version or the upload, and collects garbage. Returns whether it has removed the folder.
     async fn disturb(&self) -> Result<bool> {
         sleep(Duration::from_millis(self.draw(RACE_MS_MAX))).await;
         let kind = self.draw(3);
@@ -259,10 +284,25 @@ impl FolderClient {
             let number = 1 + self.draw(NIGHTS as u64 - 1);
             let _ = self.api()?.remove_folder_version(&self.name, number).await;
         }
-        if kind <= 1 {
+        if kind <= 1 || kind == 2 && self.unpin_roots().await {
             let _ = self.api()?.acting_as(None).gc(false).await;
         }
         Ok(kind == 0)
+    }
+
+    /// Returns whether a pin has ended. The peers refuse that for versions, but not for their uploads.
+    async fn unpin_roots(&self) -> bool {
+        let mut has_ended = false;
+        for root in self.with_folder(|folder| folder.roots.clone()) {
+            if let Ok(api) = self.api() {
+                has_ended |= api.unpin(root).await.is_ok();
+            }
+        }
+        if has_ended {
+            self.world
+                .note(format_args!("client of {} gives up an upload", self.name));
+        }
+        has_ended
     }
 
     /// Damages a block in all copies of the newest version, and saves the same files after a verification.

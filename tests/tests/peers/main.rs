@@ -407,6 +407,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         KUBO,
         uploads::collected_blocks_are_sent_again,
     ),
+    (
+        "failed_upload_of_version_ends_with_an_unpin",
+        KUBO,
+        uploads::failed_version_ends_with_an_unpin,
+    ),
     ("acme_secures_new_sites", PEBBLE, acme::sites),
     ("acme_reports_failures_and_recovers", PEBBLE, acme::failures),
     (

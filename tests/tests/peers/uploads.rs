@@ -103,3 +103,41 @@ pub(crate) fn collected_blocks_are_sent_again() {
         assert!(pins.contains(&root.cid.to_string()), "{pins}");
     });
 }
+
+pub(crate) fn failed_version_ends_with_an_unpin() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let peer = &cluster.peers[0];
+        let post = async |path: &str, body: &[u8]| {
+            http::send(peer.rest_port(), "POST", path, "", body)
+                .await
+                .unwrap()
+        };
+        let (root, blocks) = import_file(&random_bytes(400_000).into(), &ImportOptions::default());
+        let lease: Value = post("/uploads?folder=photos", b"{}").await.json().unwrap();
+        let step = |name| format!("/uploads/{}/{name}", lease["id"].as_str().unwrap());
+        for block in &blocks {
+            post(&step("blocks"), &section(&block.cid, &block.data)).await;
+        }
+        // The reply follows the writes.
+        post(&step("missing"), json!([root.cid]).to_string().as_bytes()).await;
+        kubo.run(&["block", "rm", &blocks[0].cid.to_string()]);
+        let end = json!({"root": root.cid, "size": root.dag_size}).to_string();
+        let failed = post(&step("finish"), end.as_bytes()).await.text();
+        assert!(failed.contains("upload is incomplete"), "{failed}");
+
+        let cid = root.cid.to_string();
+        let (_, claims, _) = peer.ctl(&["pin", "ls", &cid]);
+        assert!(
+            claims.contains(&format!("give it up with \"pin rm {cid}\"")),
+            "{claims}"
+        );
+        for command in [&["pin", "rm", &cid][..], &["ipfs", "gc"]] {
+            let (code, out, err) = peer.ctl(command);
+            assert_eq!(code, 0, "{command:?}: {out}{err}");
+        }
+        assert_eq!(peer.ctl(&["pin", "ls", "-q"]).1, "");
+    });
+}

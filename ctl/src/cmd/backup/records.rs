@@ -21,6 +21,7 @@ use ipfs_cluster_protocol::{
         version::Version,
     },
     site::Site,
+    tenant::command_of,
     units::format_count,
 };
 use sha2::{Digest, Sha256};
@@ -198,11 +199,10 @@ fn warn_of_excess_versions(folders: &BTreeMap<String, RestoredFolder>) {
             .is_exceeded_by(folder.versions + folder.planned)
         {
             let (tenant, name) = split_key(key).unwrap_or_default();
-            let flag = tenant.map(|tenant| format!("--tenant {tenant} "));
-            let flag = flag.unwrap_or_default();
+            let set = command_of(tenant, &format!("folder set --keep all {name}"));
             let note = format!(
                 "note: the next save of {name} may end restored versions that its retention does not keep; \
-                 to keep all, run `ipfs-cluster-ctl {flag}folder set --keep all {name}` after the restore"
+                 to keep all, run `ipfs-cluster-ctl {set}` after the restore"
             );
             eprintln!("{}", printable(&note));
         }

@@ -21,6 +21,16 @@ use crate::{
     units::{format_count, format_size},
 };
 
+/// Returns the arguments with which `ipfs-cluster-ctl` runs a command for a tenant, or else for the caller.
+#[doc(hidden)]
+#[must_use]
+pub fn command_of(tenant: Option<&str>, command: &str) -> String {
+    match tenant {
+        Some(name) => format!("--tenant {name} {command}"),
+        None => command.to_owned(),
+    }
+}
+
 /// Tenant as the state contains it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

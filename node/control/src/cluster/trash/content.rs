@@ -8,6 +8,7 @@ use ipfs_cluster_protocol::{
         PinSet, StateRead, StoreError, query,
         trash::{self, Scan},
     },
+    tenant::command_of,
     trash::{ROWS_PER_COMMAND, TrashRow},
 };
 use roaring::RoaringBitmap;
@@ -36,7 +37,6 @@ pub(super) struct Content {
 
 impl Content {
     pub(super) fn of_row(row: &TrashRow, members: &Members) -> Self {
-        let tenant = row.tenant.as_ref().map(|name| format!("--tenant {name} "));
         let (root, holders) = (
             row.part_of().unwrap_or(row.claim.spec.cid),
             members.holders(row),
@@ -45,7 +45,7 @@ impl Content {
             spec: row.claim.spec.clone(),
             is_anywhere: holders.len() < row.holders.len().max(1),
             holders,
-            give_up: format!("{}trash empty {root}", tenant.unwrap_or_default()),
+            give_up: command_of(row.tenant.as_deref(), &format!("trash empty {root}")),
         }
     }
 

@@ -232,8 +232,10 @@ impl CommandContext<'_> {
     pub(super) fn remove_version(&mut self, key: &str, number: u64) -> Result<(), CommandError> {
         let (mut folder, name) = (self.existing_site(key)?, label(key));
         if folder.history.live == number {
-            let text =
-                format!("cannot remove version {number} of folder {name}: it is the newest one");
+            let text = format!(
+                "cannot remove version {number} of folder {name}: it is the newest one; \
+                 save another one first, or remove all versions with \"folder rm {name}\""
+            );
             return Err(Rejection::RecordConflict(text).into());
         }
         let unknown = || Rejection::UnknownRecord(format!("folder {name} has no version {number}"));

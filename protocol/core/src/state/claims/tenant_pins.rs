@@ -116,7 +116,7 @@ impl CommandContext<'_> {
         Ok(())
     }
 
-    /// Ends requests. For a CID without one, ends the [former versions](query::tenants::former_versions).
+    /// Ends requests. For a CID without one, ends [former versions or uploads](query::tenants::ended_without_request).
     pub(super) fn unpin_for_tenant(
         &mut self,
         tenant: &str,
@@ -124,7 +124,7 @@ impl CommandContext<'_> {
     ) -> Result<(), CommandError> {
         let (scope, requests) = (self.unpin_scope(), self.tenant_requests(tenant, key));
         if let (Err(CommandError::Rejected(_)), PinRequestKey::Cid(cid)) = (&requests, key) {
-            let former = query::tenants::former_versions(self.tx, tenant, &cid, &scope)?;
+            let former = query::tenants::ended_without_request(self.tx, tenant, &cid, &scope)?;
             if !former.is_empty() {
                 return Ok(self.release(&cid, former, None)?);
             }

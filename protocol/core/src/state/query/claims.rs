@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{
     catalogs::catalog_of,
     page_limit, request, request_ids,
-    unpins::{ends_with_unpin, version_ends_with_unpin},
+    unpins::{ends_with_unpin, given_up_uploads, version_ends_with_unpin},
 };
 use crate::{
     catalog::{Catalog, FORMER_ROOT_MS},
@@ -27,6 +27,7 @@ use crate::{
         rows::{self, LiveRow},
         tx::{Row, StateRead, StoreError, Table},
     },
+    tenant::command_of,
     time_text::Time,
     tree::is_tree,
 };
@@ -102,7 +103,9 @@ pub(super) fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedCl
 
 #[expect(clippy::too_many_lines, reason = "one arm per owner")]
 fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, String), StoreError> {
-    let unpin = format!("run \"pin rm {}\"", claim.spec.cid);
+    let cid = &claim.spec.cid;
+    let removal = command_of(claim.tenant(), &format!("pin rm {cid}"));
+    let unpin = format!("run \"pin rm {cid}\"");
     let expiry = claim
         .spec
         .expire_at
@@ -124,20 +127,14 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
         ),
         Owner::Tenant(tenant, _) => (
             format!("a pin of tenant {tenant}{}", named(&claim.spec)),
-            format!("run \"--tenant {tenant} pin rm {}\"", claim.spec.cid),
+            format!("run \"{removal}\""),
         ),
         Owner::TenantUpdate(tenant, to) => (
             format!("the predecessor of {to} for tenant {tenant}"),
             "wait until that has its copies".to_owned(),
         ),
         Owner::Version(key, number) if split_key(key).is_some() => {
-            let flag = claim.tenant().map(|tenant| format!("--tenant {tenant} "));
-            role_in_folder(
-                read,
-                (key, *number),
-                &claim.spec.cid,
-                &flag.unwrap_or_default(),
-            )?
+            role_in_folder(read, (key, *number), cid, claim.tenant())?
         }
         Owner::Version(host, number) if claim.payer.is_some() => (
             format!("version {number} of {host}, a site of a tenant"),
@@ -162,7 +159,10 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
         ),
         Owner::Deployment(host) => (
             format!("the upload of a deployment to {}", label(host)),
-            expiry,
+            match given_up_uploads(read, claim.tenant(), cid)?.is_empty() {
+                true => expiry,
+                false => format!("{expiry}, or give it up with \"{removal}\""),
+            },
         ),
         Owner::Files(..) => (
             "a root of the mutable files that a peer still needs".to_owned(),
@@ -208,14 +208,15 @@ pub(super) fn listed_names(spec: &PinSpec) -> String {
     }
 }
 
-/// `flag` starts the commands of the ending.
+/// The commands of the ending select the `tenant`.
 pub(super) fn role_in_folder(
     read: &dyn StateRead,
     (key, number): (&str, u64),
     cid: &Cid,
-    flag: &str,
+    tenant: Option<&str>,
 ) -> Result<(String, String), StoreError> {
     let name = label(key);
+    let run = |command: String| format!("run \"{}\"", command_of(tenant, &command));
     Ok(match is_live(read, key, number)? {
         true if is_tree(key) => (
             "the root of the mutable files".to_owned(),
@@ -223,13 +224,13 @@ pub(super) fn role_in_folder(
         ),
         true => (
             format!("the newest version of folder {name}"),
-            format!("run \"{flag}folder rm {name}\""),
+            run(format!("folder rm {name}")),
         ),
         false => (
             format!("version {number} of folder {name}"),
             match version_ends_with_unpin(read, key, number)? {
-                true => format!("run \"{flag}pin rm {cid}\""),
-                false => format!("run \"{flag}folder rm {name}@{number}\""),
+                true => run(format!("pin rm {cid}")),
+                false => run(format!("folder rm {name}@{number}")),
             },
         ),
     })

@@ -12,6 +12,7 @@ use crate::{
         StateHeader,
         tx::{StateRead, StoreError},
     },
+    tenant::command_of,
     tree::is_tree,
 };
 
@@ -119,16 +120,14 @@ pub fn version_conflict(
 
 fn other_history(key: &str, target: &str) -> Rejection {
     let (tenant, name) = split_key(key).unwrap_or_default();
-    let flag = tenant
-        .map(|tenant| format!("--tenant {tenant} "))
-        .unwrap_or_default();
+    let removal = command_of(tenant, &format!("folder rm {name}"));
     Rejection::RecordConflict(match is_tree(key) {
         true => format!(
             "the mutable files have another history here; add the saved ones with \"files import {target}\""
         ),
         false => format!(
             "the folder has another history here, and the saved content stays pinned as {target}; \
-             to give up all present versions for the saved ones, run \"{flag}folder rm {name}\" and restore again"
+             to give up all present versions for the saved ones, run \"{removal}\" and restore again"
         ),
     })
 }

@@ -61,6 +61,12 @@ impl NamePlan {
         Ok(plan)
     }
 
+    /// Returns whether a claim ends with its last name.
+    #[must_use]
+    pub fn ends_claim(&self) -> bool {
+        !self.trashed.is_empty()
+    }
+
     /// Returns the names that the trash lacks. A plan from `after` the unpin reveals that a concurrent write has kept
     /// a claim, or has replaced it.
     #[must_use]

@@ -4,7 +4,7 @@ use super::{
     PinOrder, claim,
     claims::{is_live, role_in_folder},
     page_limit, pin_by_cid,
-    unpins::{describe_keeper, version_ends_with_unpin},
+    unpins::{describe_keeper, given_up_uploads, version_ends_with_unpin},
 };
 use crate::{
     claim::{Claim, Owner},
@@ -403,7 +403,7 @@ pub(crate) fn unpin_refusal(
     let has_level = StateHeader::load(read)?.feature_level >= LEVEL_VERSIONS;
     let cause = match tenant_claim(read, tenant, cid)?.map(|claim| claim.owner) {
         Some(Owner::Version(key, number)) if has_level && split_key(&key).is_some() => {
-            let (role, ending) = role_in_folder(read, (&key, number), cid, "")?;
+            let (role, ending) = role_in_folder(read, (&key, number), cid, None)?;
             format!("{role}; {ending}")
         }
         Some(Owner::Version(host, number)) if has_level && !is_live(read, &host, number)? => {
@@ -444,9 +444,9 @@ fn was_unpinned(read: &dyn StateRead, tenant: &str, cid: &Cid) -> Result<bool, S
         .any(|row| matches!(row.claim.owner, Owner::Tenant(..))))
 }
 
-/// Returns the versions that an unpin by a tenant ends. It ends none if the tenant has a request for the CID,
-/// and neither does its repetition.
-pub(crate) fn former_versions(
+/// Returns the former versions, or the uploads of versions, that an unpin by a tenant ends. It ends none if the tenant
+/// has a request for the CID, and its repetition ends no version either.
+pub(crate) fn ended_without_request(
     read: &dyn StateRead,
     tenant: &str,
     cid: &Cid,
@@ -454,10 +454,15 @@ pub(crate) fn former_versions(
 ) -> Result<Vec<Claim>, StoreError> {
     if *scope != UnpinScope::default()
         || !requests_for(read, tenant, PinRequestKey::Cid(*cid))?.is_empty()
+    {
+        return Ok(Vec::new());
+    }
+    let uploads = given_up_uploads(read, Some(tenant), cid)?;
+    if !uploads.is_empty()
         || StateHeader::load(read)?.feature_level >= LEVEL_VERSIONS
             && was_unpinned(read, tenant, cid)?
     {
-        return Ok(Vec::new());
+        return Ok(uploads);
     }
     let Some(seq) = rows::seq_of_cid(read, cid)? else {
         return Ok(Vec::new());
@@ -491,7 +496,7 @@ pub(super) fn plan_tenant_unpin(
 ) -> Result<Option<Rejection>, StoreError> {
     let requests = requests_for(read, tenant, PinRequestKey::Cid(*cid))?;
     Ok(match requests.is_empty() {
-        true if former_versions(read, tenant, cid, scope)?.is_empty() => {
+        true if ended_without_request(read, tenant, cid, scope)?.is_empty() => {
             Some(unpin_refusal(read, tenant, cid)?)
         }
         false if !requests.iter().any(|claim| scope.includes(claim)) => {
@@ -512,10 +517,10 @@ pub fn tenant_keeper(
     let Some(seq) = rows::seq_of_cid(read, cid)? else {
         return Ok(None);
     };
-    let versions = former_versions(read, tenant, cid, scope)?;
+    let ended = ended_without_request(read, tenant, cid, scope)?;
     let stays = |claim: &Claim| match claim.owner {
         Owner::Tenant(..) => !scope.ends(claim),
-        _ => !versions.contains(claim),
+        _ => !ended.contains(claim),
     };
     let claims = store::with_prefix(
         read,

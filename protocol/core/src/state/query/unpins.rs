@@ -16,6 +16,7 @@ use crate::{
         rows::{self, LiveRow},
         tx::{StateRead, StoreError},
     },
+    tree::is_tree,
 };
 
 /// Result that an unpin would have.
@@ -41,13 +42,43 @@ pub(super) fn version_ends_with_unpin(
     Ok(!has_retention && !is_live(read, key, number)?)
 }
 
+/// Returns the uploads of deployments that an unpin by their owner gives up: all, if the owner has no other claim on
+/// the CID. Those of a tree stay, because `ipfs add --pin=false` has acknowledged them.
+pub(super) fn given_up_uploads(
+    read: &dyn StateRead,
+    tenant: Option<&str>,
+    cid: &Cid,
+) -> Result<Vec<Claim>, StoreError> {
+    let Some((seq, row)) = rows::live_row_of_cid(read, cid)? else {
+        return Ok(Vec::new());
+    };
+    let mut uploads = store::page(read, seq, &[kind::DEPLOYMENT], None, PAGE_MAX)?;
+    uploads.retain(|claim| {
+        claim.tenant() == tenant && matches!(&claim.owner, Owner::Deployment(key) if !is_tree(key))
+    });
+    if uploads.is_empty() || StateHeader::load(read)?.feature_level < LEVEL_VERSIONS {
+        return Ok(Vec::new());
+    }
+    let counts = ClaimCounts::of(Some(&row));
+    let own = match tenant {
+        Some(name) => store::with_prefix(read, &store::payer_prefix(seq, name), uploads.len() + 1)?
+            .len() as u64,
+        None => counts.count().saturating_sub(counts.of_tenants),
+    };
+    Ok(match own == uploads.len() as u64 {
+        true => uploads,
+        false => Vec::new(),
+    })
+}
+
 /// Returns whether an unpin of the operator ends a claim.
 pub(super) fn ends_with_unpin(read: &dyn StateRead, claim: &Claim) -> Result<bool, StoreError> {
     Ok(match &claim.owner {
         Owner::Tenant(..) | Owner::TenantUpdate(..) => false,
         _ if claim.payer.is_some() => false,
         Owner::List(..) | Owner::Operator | Owner::Request(_) | Owner::Backup => true,
-        Owner::Name(_) | Owner::Upload(_) | Owner::Deployment(_) | Owner::Files(..) => false,
+        Owner::Name(_) | Owner::Upload(_) | Owner::Files(..) => false,
+        Owner::Deployment(_) => !given_up_uploads(read, None, &claim.spec.cid)?.is_empty(),
         Owner::Version(key, number) => version_ends_with_unpin(read, key, *number)?,
         Owner::Root(root) => rows::live_row_of_cid(read, root)?.is_none(),
         // Otherwise two updates in opposite directions could keep each other forever.
@@ -69,6 +100,7 @@ pub(crate) fn affected_by_unpin(
     for kind in [
         kind::VERSION,
         kind::ROOT,
+        kind::DEPLOYMENT,
         kind::BACKUP,
         kind::REQUEST,
         kind::LIST,
@@ -214,7 +246,7 @@ pub fn unpinned_versions(
 ) -> Result<Vec<Owner>, StoreError> {
     let claims = match (tenant, rows::live_row_of_cid(read, cid)?) {
         (_, None) => Vec::new(),
-        (Some(tenant), _) => super::tenants::former_versions(read, tenant, cid, scope)?,
+        (Some(tenant), _) => super::tenants::ended_without_request(read, tenant, cid, scope)?,
         (None, Some((seq, row))) => affected_by_unpin(read, seq, &row, scope)?,
     };
     let owners = claims.into_iter().map(|claim| claim.owner);

@@ -5,13 +5,14 @@ use std::num::NonZeroU64;
 use proptest::{collection::vec, prelude::*};
 
 use super::{
-    TestState, at_level, cid, peer, target,
+    super::{pin_command, unpin},
+    TestState, add_claim, at_level, cid, owners, peer, target,
     tenants::{act, release, request, set, sized},
     trash::{rows, with_id},
 };
 use crate::{
-    claim::{ClaimCommand, Deployment},
-    command::{Command, LEVEL_FOLDERS, LEVEL_VERSIONS, Rejection},
+    claim::{ClaimCommand, Deployment, Owner},
+    command::{Command, IfRev, LEVEL_FOLDERS, LEVEL_VERSIONS, Rejection},
     records::{
         RecordChange,
         folder::{Branch, Retention, VersionOptions},
@@ -23,6 +24,7 @@ use crate::{
     tenant::{Lease, Refusal, TenantAction},
     time::Timestamp,
     trash::Remover,
+    tree::tree_key,
 };
 
 const KEY: &str = "a/photos";
@@ -332,6 +334,35 @@ fn version_ends_only_by_its_number() {
     }
     assert_eq!(versions_after(state, vec![end_version(2)], 3), [1, 3]);
     assert_eq!(versions_after(state, vec![retain(1, 0)], 3), [3]);
+}
+
+#[test]
+fn unpin_gives_up_uploads_that_are_the_only_claims_of_their_owner() {
+    let state = &mut with_quota(100);
+    let of_operator = |key: &str| add_claim(Owner::Deployment(key.to_owned()), sized(1, 30));
+    state.apply_ok(of_operator("/photos"));
+    state.apply_ok(upload(1, 30, (0, 30), Some(KEY)));
+    state.rejected(unpin(1));
+    state.rejected(release("a", 1));
+    state.apply_ok(Command::RaiseFeatureLevel {
+        level: LEVEL_VERSIONS,
+    });
+    state.apply_ok(of_operator("a.test"));
+    state.apply_ok(pin_command(sized(1, 30), &[1], IfRev::Any));
+    state.apply_ok(request("a", sized(1, 30), None, None));
+    for (command, claims) in [
+        (unpin(1), 4),
+        (unpin(1), 2),
+        (release("a", 1), 1),
+        (release("a", 1), 0),
+    ] {
+        state.apply_ok(command);
+        assert_eq!(owners(state, 1).len(), claims);
+    }
+    assert_eq!(bytes(state), 0);
+
+    state.apply_ok(of_operator(&tree_key(None)));
+    state.rejected(unpin(1));
 }
 
 /// Folder and its versions.
