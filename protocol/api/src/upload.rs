@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 pub const SAMPLE_MAX: usize = 16;
 /// Maximum size of a request with blocks in bytes.
 pub const PUT_BYTES_MAX: usize = BLOCK_BYTES_MAX + 1280 * 1024;
-/// Maximum number of distinct blocks in the unfinished uploads of one peer. Each one takes up to 30 bytes.
+/// Maximum number of distinct blocks in the unfinished uploads of one peer. Each one takes up to 30 bytes there,
+/// and up to 20 on the peer that leads its upload.
 pub const LEASED_BLOCKS_MAX: usize = 24_000_000;
 /// Part of the error beyond that number. `POST /add` has no such limit.
 pub const TOO_MANY_BLOCKS: &str = "unfinished uploads have too many blocks";

@@ -230,3 +230,29 @@ fn outdated_blocks_of_an_interrupted_upload_do_not_block_the_quota() {
         }
     });
 }
+
+#[test]
+fn repeated_blocks_count_once_for_a_lease() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let (peer, port) = (&cluster.peers[0], cluster.peers[0].rest_port());
+        let alice = operator.tenant(peer, "alice", "--max-size 600kB");
+        let (_, blocks) = import_file(&random_bytes(700_000).into(), &ImportOptions::default());
+        let lease: Value = alice
+            .call(port, "POST /uploads", "{}")
+            .await
+            .json()
+            .unwrap();
+        let put = format!("POST /uploads/{}/blocks", lease["id"].as_str().unwrap());
+        for (batch, status) in [(0..2, 204), (0..1, 204), (1..2, 204), (2..3, 409)] {
+            let sections = blocks[batch]
+                .iter()
+                .map(|block| section(&block.cid, &block.data));
+            let body = Vec::from_iter(sections).concat();
+            assert_eq!(
+                alice.try_call(port, &put, &body).await.unwrap().status,
+                status
+            );
+        }
+    });
+}

@@ -68,8 +68,8 @@ struct Open {
     upload: Box<ReplicatedUpload>,
     /// Parameters as the client has sent them.
     requested: AddParams,
-    /// Hashes of the batches, so that a repeated one counts once.
-    batches: HashSet<u64>,
+    /// Hashes of the CIDs of the received blocks, so that a repeated one counts once.
+    counted: HashSet<u64>,
     bytes: u64,
     blocks: usize,
 }
@@ -149,7 +149,7 @@ impl SteppedUpload {
             Box::pin(cluster.start_upload_near(purpose, params.clone(), start.bytes, nearby))
                 .await?,
         );
-        // The limits apply to the distinct batches instead.
+        // The limits apply to the distinct blocks instead.
         upload.size = UploadSize::new(&PinOptions::default())?;
         upload
             .ask(
@@ -164,7 +164,7 @@ impl SteppedUpload {
         let open = Open {
             upload,
             requested: params,
-            batches: HashSet::new(),
+            counted: HashSet::new(),
             bytes: 0,
             blocks: 0,
         };
@@ -285,19 +285,13 @@ impl SteppedUpload {
 
     /// Checks the limits for further blocks.
     async fn count(&self, open: &mut Open, blocks: &[Block]) -> Result<(), ClusterError> {
-        let hash = open
-            .batches
-            .hasher()
-            .hash_one(Vec::from_iter(blocks.iter().map(|block| &block.cid)));
-        if open.batches.len() >= LEASED_BLOCKS_MAX / 16 {
-            open.batches.clear();
-        }
-        if open.batches.insert(hash) {
-            open.bytes += blocks
-                .iter()
-                .map(|block| block.data.len() as u64)
-                .sum::<u64>();
-            open.blocks += blocks.len();
+        for block in blocks {
+            let hash = open.counted.hasher().hash_one(block.cid);
+            // The holders refuse more blocks.
+            if open.counted.len() >= LEASED_BLOCKS_MAX || open.counted.insert(hash) {
+                open.bytes += block.data.len() as u64;
+                open.blocks += 1;
+            }
         }
         PlacementOptions::parse(&open.upload.params.options.metadata)?.check_size(open.bytes)?;
         // A margin saves most writes to the log.
