@@ -17,19 +17,19 @@ use ipfs_cluster_protocol::{
     state::{StateHeader, query},
 };
 use ipfs_cluster_runtime::net::Protocol;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Leader;
 use crate::cluster::{Cluster, ClusterError};
 
-/// Interval of the attempts.
-const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval of the attempts. It is short, because removals have no undo until one succeeds.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Time in which the members have to tell their levels.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Raises the level while this peer leads. Never returns.
 pub async fn run(leader: Leader) {
-    let mut ticks = tokio::time::interval(RETRY_INTERVAL);
     loop {
-        ticks.tick().await;
         let header = leader.read_state(|state| StateHeader::load(state)).await;
         let is_current = |header: &StateHeader| {
             header.feature_level >= announced_level() && !header.is_hash_pending
@@ -38,12 +38,13 @@ pub async fn run(leader: Leader) {
             return std::future::pending().await;
         }
         if leader.is_leader() && leader.is_connected_to_all() {
-            let deadline = Instant::now() + RETRY_INTERVAL;
+            let deadline = Instant::now() + ATTEMPT_TIMEOUT;
             let raised = leader.ensure_feature_level(announced_level(), deadline);
             if let Err(e) = raised.await {
                 tracing::debug!(error = %e, "failed to raise feature level");
             }
         }
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
