@@ -236,11 +236,14 @@ impl CommandContext {
 
     async fn remove_key(&self, label: &str, force: bool) -> Result<(), CommandError> {
         let key = name_argument(label);
-        let names = self.client.names().await?;
-        let found = names
-            .iter()
-            .find(|name| name.name == key || name.key.as_ref() == Some(&key));
-        if !force && found.is_some_and(|name| name.target.is_some()) {
+        let find = async || {
+            let mut names = self.client.names().await?.into_iter();
+            Ok(names.find(|name| name.name == key || name.key.as_ref() == Some(&key)))
+        };
+        let is_published =
+            |found: &Option<NameInfo>| found.as_ref().is_some_and(|name| name.target.is_some());
+        let found = find().await?;
+        if !force && is_published(&found) {
             let error = CommandError::local("deleting the key", "its name is published");
             let save = format!(
                 "save the key: `ipfs-cluster-ctl key export {}`",
@@ -248,9 +251,12 @@ impl CommandContext {
             );
             return Err(error.with_hint(format!("{save}, then add --force")));
         }
-        let tenant = found.and_then(|name| split_label(name.key.as_deref()?).0);
+        let tenant = found
+            .as_ref()
+            .and_then(|name| split_label(name.key.as_deref()?).0);
         let (owner, removal) = (self.of_owner(tenant).await, self.client.remove_key(&key));
-        let removed = owner.removing(Removal::Key, removal).await?;
+        let removes = async || find().await.map(|found| is_published(&found));
+        let removed = owner.removing(Removal::Key, removes, removal).await?;
         self.encoding.print(&removed)
     }
 }

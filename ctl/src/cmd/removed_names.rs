@@ -16,9 +16,9 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
-use ipfs_cluster_ctl::client::{BulkMode, Client, Error};
+use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_protocol::{
-    api::{edit::PinChanges, input::decode_file, pin::PinOptions},
+    api::{bulk::BulkResult, edit::PinChanges, input::decode_file, pin::PinOptions},
     id::Cid,
     other_names::RemovedName,
     units::format_count,
@@ -115,12 +115,22 @@ impl CommandContext {
         })
     }
 
+    /// Returns the result that the unpins in these lines would have.
+    pub(super) async fn plan_unpins(&self, lines: Bytes) -> Result<BulkResult, Error> {
+        let mode = BulkMode {
+            dry_run: true,
+            ..BulkMode::default()
+        };
+        self.client
+            .change_pins(lines, &PinOptions::default(), mode)
+            .await
+    }
+
     /// Returns an empty list for the unpins of this command. Its undo appears above the bar.
     pub(super) fn name_undo(&self, bar: ProgressBar) -> NameUndo {
         NameUndo {
             bar,
-            client: self.client.clone(),
-            program: self.program.clone(),
+            restore: self.caller.command("trash restore --names"),
             list: Mutex::default(),
         }
     }
@@ -129,8 +139,8 @@ impl CommandContext {
 /// Names that a command removes.
 pub(super) struct NameUndo {
     bar: ProgressBar,
-    client: Client,
-    program: String,
+    /// Undo without its file.
+    restore: String,
     list: Mutex<List>,
 }
 
@@ -143,17 +153,9 @@ struct List {
 }
 
 impl NameUndo {
-    /// Precedes the unpin of these lines, and saves the names that its dry run reports: its response may get lost.
+    /// Precedes an unpin, and saves the names that its dry run reports: its response may get lost.
     /// The restore of a name that has stayed changes nothing.
-    pub(super) async fn announce(&self, lines: Bytes) -> Result<(), CommandError> {
-        let mode = BulkMode {
-            dry_run: true,
-            ..BulkMode::default()
-        };
-        let plan = self
-            .client
-            .change_pins(lines, &PinOptions::default(), mode)
-            .await?;
+    pub(super) fn announce(&self, plan: &BulkResult) -> Result<(), CommandError> {
         self.add(plan.kept.iter().flat_map(|line| &line.removed_names));
         require_printed()
     }
@@ -180,8 +182,8 @@ impl NameUndo {
                     "warning: the list for the undo was not written: {error}; set XDG_CACHE_HOME"
                 );
                 eprintln!(
-                    "undo for names of pins that stay: save the lines that start with {{, and run `{} trash restore --names FILE`",
-                    self.program
+                    "undo for names of pins that stay: save the lines that start with {{, and run `{} FILE`",
+                    self.restore
                 );
                 print(&list.names);
             }
@@ -193,10 +195,8 @@ impl NameUndo {
             Some(file) => file,
             None => {
                 let (path, created) = create_list()?;
-                let (program, path) = (&self.program, shell_quoted(&path.to_string_lossy()));
-                eprintln!(
-                    "undo for names of pins that stay: {program} trash restore --names {path}"
-                );
+                let (restore, path) = (&self.restore, shell_quoted(&path.to_string_lossy()));
+                eprintln!("undo for names of pins that stay: {restore} {path}");
                 file.insert(created)
             }
         };

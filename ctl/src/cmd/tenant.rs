@@ -231,8 +231,8 @@ impl CommandContext {
         let has_begun = purge && own.tenant().await?.state == TenantState::Removing;
         if has_begun {
             eprintln!(
-                "note: an earlier command has begun this removal, so this one has no undo of its own; see `{} trash ls --reason tenant`",
-                self.program
+                "note: an earlier command has begun this removal, so this one has no undo of its own; see `{}`",
+                self.caller.command("trash ls --reason tenant")
             );
         } else if purge {
             undo.announce(&bar).await?;

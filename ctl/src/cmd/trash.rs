@@ -341,9 +341,9 @@ impl CommandContext {
                 id => format!(" --removal {id}"),
             };
             eprintln!(
-                "warning: the trash keeps {} with names or metadata that did not return; `{} --json trash ls{flag}` shows all of these",
+                "warning: the trash keeps {} with names or metadata that did not return; `{}{flag}` shows all of these",
                 counted(report.incomplete, "restored pin"),
-                self.program
+                self.caller.command("--json trash ls")
             );
             eprintln!(
                 "next: set the values with `pin set CID --metadata KEY=VALUE`, or remove other names with `pin rm NAME` until the missing ones fit, and repeat the restore; otherwise they leave the trash 7 days after their removal"

@@ -1,15 +1,20 @@
 //! Tells how to bring back the pins that a command has moved to the trash.
 //!
 //! Each command has its own [`RemovalId`]. So its undo restores no other removal, and appears before the first request:
-//! neither a lost response nor `kill -9` can prevent it.
+//! neither a lost response nor `kill -9` can prevent it. A command that the latest state shows to remove nothing prints
+//! none, unless a concurrent write proves that wrong.
 
-use std::hash::{BuildHasher, RandomState};
+use std::{
+    hash::{BuildHasher, RandomState},
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures::TryStreamExt;
 use indicatif::ProgressBar;
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::{query::Query, time::Time},
+    api::{bulk::BulkResult, query::Query, time::Time},
     id::Cid,
     time::{Timestamp, millis},
     trash::{Removal, RemovalId},
@@ -20,11 +25,16 @@ use super::{CommandContext, trash::QUOTA_NOTE};
 use crate::{
     args::Global,
     exit::CommandError,
-    output::{advice::shell_quoted, table::printable},
+    output::{
+        advice::{Caller, shell_quoted},
+        table::printable,
+    },
 };
 
 /// Time before a command from which the trash is searched for its ID, in milliseconds.
 const SEARCH_MARGIN_MS: u64 = 60_000;
+/// Maximum time for which a command waits for a quorum before it plans with the state of the peer.
+const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 const NO_TRASH_WARNING: &str = "warning: this removal has no undo, because a peer is older than version 0.5.0, or was until seconds ago";
 
 pub(super) fn new_removal_id() -> RemovalId {
@@ -56,32 +66,27 @@ pub(super) fn copied_placeholder(global: &Global) -> Option<&'static str> {
     secrets.find_map(|(_, placeholder, value, _)| (placeholder == value).then_some(placeholder))
 }
 
-/// Returns the start of a command for the same peer and owner, with placeholders for secrets.
-pub(super) fn program(global: &Global) -> String {
-    let mut program = "ipfs-cluster-ctl".to_owned();
-    program.extend(
-        global
-            .has_host
-            .then(|| format!(" --host {}", shell_quoted(&global.host))),
-    );
+/// Returns the flags for the same peer and owner, with placeholders for secrets.
+pub(super) fn caller(global: &Global) -> Caller {
+    let host = global
+        .has_host
+        .then(|| format!("--host {} ", shell_quoted(&global.host)));
+    let mut connection = host.unwrap_or_default();
     for (flag, is_set) in [
-        (" --https", global.https),
-        (" --no-check-certificate", global.no_check_certificate),
-        (" --force-http", global.force_http),
+        ("--https ", global.https),
+        ("--no-check-certificate ", global.no_check_certificate),
+        ("--force-http ", global.force_http),
     ] {
-        program.extend(is_set.then_some(flag));
+        connection.extend(is_set.then_some(flag));
     }
     for (flag, placeholder, value, variable) in secrets(global) {
         let is_flag = !value.is_empty() && std::env::var(variable).ok().as_ref() != Some(value);
-        program.extend(is_flag.then(|| format!(" {flag} {placeholder}")));
+        connection.extend(is_flag.then(|| format!("{flag} {placeholder} ")));
     }
-    program.extend(
-        global
-            .tenant
-            .as_ref()
-            .map(|name| format!(" --tenant {name}")),
-    );
-    program
+    Caller {
+        connection,
+        tenant: global.tenant.clone(),
+    }
 }
 
 /// Fails unless the user can have got the printed undo.
@@ -100,6 +105,7 @@ pub(super) struct Undo<'a> {
     context: &'a CommandContext,
     /// Whether the removal is an unpin. The pins of others return without their site, folder, key or tenant.
     is_unpin: bool,
+    is_announced: AtomicBool,
 }
 
 impl CommandContext {
@@ -112,10 +118,17 @@ impl CommandContext {
         Ok(info.is_some_and(|info| info.enabled))
     }
 
+    /// Lets the peer apply all acknowledged writes. Returns `false` without a quorum.
+    pub(super) async fn catch_up(&self) -> bool {
+        let latest = tokio::time::timeout(CATCH_UP_MAX, self.client.latest_trash_info());
+        matches!(latest.await, Ok(Ok(_)))
+    }
+
     pub(super) fn undo(&self, reason: Removal) -> Undo<'_> {
         Undo {
             context: self,
             is_unpin: matches!(reason, Removal::Unpin | Removal::Prune),
+            is_announced: AtomicBool::new(false),
         }
     }
 
@@ -126,22 +139,23 @@ impl CommandContext {
             && !self.is_tenant().await
         {
             owner.client = self.client.acting_as(Some(tenant));
-            owner.program = format!("{} --tenant {}", self.program, printable(tenant));
+            owner.caller.tenant = Some(tenant.to_owned());
         }
         owner
     }
 
-    /// Awaits a request that can move pins to the trash, after printing its undo.
+    /// Awaits a request that can move pins to the trash, after [`Undo::announce_if`].
     pub(super) fn removing<T>(
         &self,
         reason: Removal,
+        removes: impl AsyncFn() -> Result<bool, Error>,
         request: impl Future<Output = Result<T, Error>>,
     ) -> impl Future<Output = Result<T, CommandError>> {
-        // The future would otherwise have the size of two requests.
+        // The future would otherwise have the size of several requests.
         let request = Box::pin(request);
         async move {
             let undo = self.undo(reason);
-            undo.announce(&ProgressBar::hidden()).await?;
+            Box::pin(undo.announce_if(removes)).await?;
             let response = request.await?;
             undo.finish(None).await;
             Ok(response)
@@ -149,25 +163,66 @@ impl CommandContext {
     }
 }
 
+/// Returns whether a bulk unpin with this result of its dry run ends a claim.
+pub(super) fn ends_claims(plan: &BulkResult) -> bool {
+    let only_names = plan.kept.iter().filter(|line| line.only_name);
+    plan.applied > only_names.count() as u64
+}
+
 impl Undo<'_> {
-    /// Prints the undo above a bar. Precedes the first request of the removal.
+    /// Prints the undo above a bar, once. Precedes the request of the removal.
     pub(super) async fn announce(&self, bar: &ProgressBar) -> Result<(), CommandError> {
-        let (program, id) = (&self.context.program, self.context.removal);
+        match self.is_announced.load(Relaxed) {
+            true => require_printed(),
+            false => self.print(&self.line().await?, bar),
+        }
+    }
+
+    /// Prints the undo, unless `removes` finds nothing for the trash in the latest state. Status 404 counts as nothing.
+    pub(super) async fn announce_if(
+        &self,
+        removes: impl AsyncFn() -> Result<bool, Error>,
+    ) -> Result<(), CommandError> {
+        let may_remove = async || match removes().await {
+            Ok(removes) => removes,
+            Err(error) => error.status() != 404 || error.is_unsupported(),
+        };
+        let line = self.line().await?;
+        if line == NO_TRASH_WARNING
+            || may_remove().await
+            || !self.context.catch_up().await
+            || may_remove().await
+        {
+            self.print(&line, &ProgressBar::hidden())?;
+        }
+        Ok(())
+    }
+
+    /// Returns the undo, or the reason why the command has none.
+    pub(super) async fn line(&self) -> Result<String, Error> {
+        let id = self.context.removal;
         let purpose = match self.is_unpin {
             true => "undo for the pins that go to the trash,",
             false => "to get removed content back as ordinary pins",
         };
-        let line = match self.context.has_trash().await {
+        Ok(match self.context.has_trash().await {
             Ok(true) => {
-                format!("{purpose} within 7 days: {program} trash restore --removal {id}")
+                let restore = self.context.caller.command("trash restore");
+                format!("{purpose} within 7 days: {restore} --removal {id}")
             }
             Ok(false) => NO_TRASH_WARNING.to_owned(),
             Err(Error::Api { code: 403, .. }) => format!(
                 "note: this login cannot use the trash; the owner finds removed content with `ipfs-cluster-ctl trash ls --removal {id}`"
             ),
-            Err(error) => return Err(error.into()),
-        };
-        bar.suspend(|| eprintln!("{line}"));
+            Err(error) => return Err(error),
+        })
+    }
+
+    /// Like [`Self::announce`], with the result of [`Self::line`].
+    pub(super) fn print(&self, line: &str, bar: &ProgressBar) -> Result<(), CommandError> {
+        if !self.is_announced.swap(true, Relaxed) {
+            bar.suspend(|| eprintln!("{line}"));
+        }
         require_printed()
     }
 
@@ -177,7 +232,7 @@ impl Undo<'_> {
         let _ = self.describe_rows(cid).await;
     }
 
-    async fn describe_rows(&self, cid: Option<Cid>) -> Result<(), Error> {
+    async fn describe_rows(&self, cid: Option<Cid>) -> Result<(), CommandError> {
         let (client, id) = (&self.context.client, self.context.removal);
         let Some(info) = client.trash_info().await?.filter(|info| info.enabled) else {
             return Ok(());
@@ -196,6 +251,7 @@ impl Undo<'_> {
         let mut found = client.trash(&query).await?;
         while let Some(row) = found.try_next().await? {
             is_empty = false;
+            self.announce(&ProgressBar::hidden()).await?;
             let owner = &row.claim.owner;
             if let Some(number) = owner.version.filter(|_| self.is_unpin) {
                 let (kind, name) = (printable(&owner.kind), printable(&owner.id));
@@ -203,7 +259,7 @@ impl Undo<'_> {
                 has_versions = true;
             }
         }
-        if is_empty {
+        if is_empty && self.is_announced.load(Relaxed) {
             eprintln!(
                 "note: no pin of this command has gone to the trash so far; `trash ls` shows those of others"
             );
@@ -227,8 +283,8 @@ mod tests {
         let line = "ctl --host h:1 --https --token t0p --basic-auth me:t0p --secret t0p --tenant acme pin rm a";
         let args = crate::args::parse(line.split(' ').map(Into::into)).unwrap();
         assert_eq!(
-            program(&args.global),
-            "ipfs-cluster-ctl --host 'h:1' --https --token TOKEN --basic-auth USER:PASSWORD --secret SECRET --tenant acme"
+            caller(&args.global).command("ls"),
+            "ipfs-cluster-ctl --host 'h:1' --https --token TOKEN --basic-auth USER:PASSWORD --secret SECRET --tenant acme ls"
         );
     }
 }

@@ -210,6 +210,10 @@ pub struct KeptLine {
     /// Name in the line, once for each claim that stays without it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed_names: Vec<RemovedName>,
+    /// Whether the line only removes a name, so that nothing goes to the trash.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_name: bool,
 }
 
 impl KeptLine {
@@ -222,6 +226,7 @@ impl KeptLine {
             claim,
             unknown_name: None,
             removed_names: Vec::new(),
+            only_name: false,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ipfs_cluster_tests::{Cluster, Peer, Setup, random_cid, wait_until};
 
-use crate::{id, run_test};
+use crate::{id, owners::run, run_test};
 
 /// Time limit for the detection of stopped peers.
 const DETECTION: Duration = Duration::from_secs(60);
@@ -84,5 +84,60 @@ fn errors_name_the_next_step() {
             err.starts_with(hint) && err.ends_with("raft recover\n"),
             "{err}"
         );
+    });
+}
+
+#[test]
+fn only_removals_print_an_undo() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let directory = peer.dir.join("data");
+        std::fs::create_dir(&directory).unwrap();
+        let write = |text| std::fs::write(directory.join("index.html"), text).unwrap();
+        let check = |code, command: &str, undos| {
+            let printed = run(
+                peer,
+                code,
+                &command.replace("DIR", directory.to_str().unwrap()),
+            );
+            assert_eq!(
+                printed.matches("trash restore").count(),
+                undos,
+                "{command}: {printed}"
+            );
+            printed
+        };
+        let save = "folder save DIR photos --keep 1";
+        write("1");
+        check(0, save, 0);
+        write("2");
+        check(0, save, 1);
+        check(0, save, 0);
+        assert!(check(2, "folder rm photos@2", 0).contains("\"folder rm photos\""));
+        assert!(check(2, "cat photos", 0).contains("`ipfs-cluster-ctl ls photos`"));
+        let version = check(0, "pin ls -q", 0);
+        for refused in [
+            "folder rm photos@1",
+            "folder rm other",
+            "site rm --unpin a.test",
+            &format!("pin rm {}", version.trim()),
+            &format!("pin rm {}", random_cid()),
+        ] {
+            check(2, refused, 0);
+        }
+        check(0, "folder set photos --keep 5", 0);
+        check(0, "folder rm photos", 1);
+
+        check(0, "site deploy DIR a.test --keep 1", 0);
+        check(0, "site rm a.test", 0);
+        write("3");
+        for name in ["a", "b", "c", "d"] {
+            check(0, &format!("add -Q --name {name} DIR/index.html"), 0);
+        }
+        assert!(check(0, "--json pin rm a --dry-run", 0).contains(r#""dry_run":true"#));
+        assert!(check(0, "pin rm a", 1).contains("--names"));
+        assert!(check(0, "pin rm b c", 1).contains("--names"));
+        assert!(check(0, "pin rm d", 1).contains("--removal"));
     });
 }

@@ -61,11 +61,7 @@ fn content_stays_until_its_last_name_is_unpinned() {
                 peer,
                 0,
                 &rm("b file"),
-                &[
-                    "2 kept by other owners or names",
-                    "undo for names",
-                    "no pin of this command",
-                ],
+                &["2 kept by other owners or names", "undo for names"],
             );
             assert_eq!(run(peer, 0, &format!("{owner}cat a")).len(), bytes);
             assert_prints(peer, 0, &rm("a"), &["trash restore --removal"]);

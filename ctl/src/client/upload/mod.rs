@@ -88,6 +88,9 @@ pub enum UploadEvent {
     Problem(PathBuf, FileProblem),
     /// The upload tries again after this error.
     Retry(String),
+    /// The next request can pin the root, which is unknown if the peer builds the DAG.
+    #[doc(hidden)]
+    Pinning(Option<Cid>),
 }
 
 /// Trouble with one file.
@@ -348,6 +351,7 @@ impl Client {
                 job.entries.iter_mut().for_each(ExactEntry::fail_on_change);
             }
             let (bytes, query, mut results, mut root) = (job.bytes(), job.query(), 0, None);
+            events.send(UploadEvent::Pinning(None))?;
             let mut lines = self.add_with_query(job.entries, query).await?;
             while let Some(line) = lines.try_next().await? {
                 (root, results) = (line.cid.or(root), results + usize::from(line.cid.is_some()));
@@ -459,6 +463,7 @@ async fn run_pass(
         uses_base: import.known.is_some(),
         incomplete: import.is_incomplete,
     };
+    steps.events.send(UploadEvent::Pinning(Some(root)))?;
     let result = steps.finish(end).await?;
     steps.events.send(UploadEvent::Added(AddedOutput {
         allocations: result.allocations,

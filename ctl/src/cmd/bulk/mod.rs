@@ -13,10 +13,8 @@ mod report;
 use std::{path::PathBuf, time::Instant};
 
 use bytes::Bytes;
-use futures::{
-    FutureExt, Stream, StreamExt, TryFutureExt, TryStreamExt, future::OptionFuture, stream,
-    stream::FuturesOrdered,
-};
+use futures::{Stream, StreamExt, TryFutureExt, TryStreamExt, stream, stream::FuturesOrdered};
+use indicatif::ProgressBar;
 use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_protocol::{
     api::{
@@ -43,7 +41,7 @@ use super::{
     list::{Columns, Unread},
     removed_names::NameUndo,
     tenant::{remove_factors, select_line},
-    undo::Undo,
+    undo::{Undo, ends_claims},
 };
 use crate::{
     exit::{CommandError, ExitReason},
@@ -190,12 +188,8 @@ impl CommandContext {
         if job.action == BulkAction::Pin && input.source.is_some() {
             self.read_clock().await;
         }
-        let (bar, mut is_due) = (progress.bar.clone(), job.removes());
-        let batches = self.batches(job.action, input)?.and_then(|batch| {
-            let announce = std::mem::take(&mut is_due).then(|| undo.announce(&bar));
-            OptionFuture::from(announce).map(|result| result.transpose().map(|_| batch))
-        });
-        let mut batches = Box::pin(batches);
+        let bar = progress.bar.clone();
+        let mut batches = Box::pin(self.batches(job.action, input)?);
         let started_at = Instant::now();
         let interrupted = tokio::signal::ctrl_c();
         tokio::pin!(interrupted);
@@ -205,7 +199,7 @@ impl CommandContext {
         while !is_complete || waiting.is_some() || !in_flight.is_empty() {
             let is_free = in_flight.len() < CONCURRENT_REQUESTS;
             if let Some(batch) = waiting.take_if(|b| in_flight.is_empty() || !b.has_earlier_cid) {
-                in_flight.push_back(self.send_batch(batch, job, names));
+                in_flight.push_back(self.send_batch(batch, job, (undo, names), &bar));
                 continue;
             }
             tokio::select! {
@@ -314,7 +308,8 @@ impl CommandContext {
         &self,
         mut batch: Batch,
         job: &BulkJob,
-        names: &NameUndo,
+        (undo, names): (&Undo<'_>, &NameUndo),
+        bar: &ProgressBar,
     ) -> Result<SentBatch, CommandError> {
         if let Some(tenant) = self
             .tenant
@@ -346,10 +341,17 @@ impl CommandContext {
         let body = Bytes::from(body);
         let request = self.send_lines(body.clone(), job, mode);
         if job.removes() && has_names(&body) {
-            names.announce(body).await?;
+            let plan = self.plan_unpins(body).await?;
+            if ends_claims(&plan) {
+                undo.announce(bar).await?;
+            }
+            names.announce(&plan)?;
             sent.result = request.await?;
             names.add(sent.result.kept.iter().flat_map(|line| &line.removed_names));
             return Ok(sent);
+        }
+        if job.removes() {
+            undo.announce(bar).await?;
         }
         match request.await {
             Ok(result) => sent.result = result,

@@ -9,7 +9,7 @@ use ipfs_cluster_protocol::{
     id::Cid,
     units::{format_count, format_span},
 };
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::{BulkAction, BulkJob};
 use crate::{
@@ -29,7 +29,8 @@ pub(in crate::cmd) struct BulkReport {
     pub(in crate::cmd) sum: BulkResult,
     #[serde(skip)]
     action: BulkAction,
-    #[serde(skip)]
+    #[serde(rename = "dry_run", serialize_with = "serialize_dry_run")]
+    #[serde(skip_serializing_if = "is_real")]
     mode: BulkMode,
     /// Number of failed lines, which can exceed the listed ones.
     #[serde(skip)]
@@ -42,6 +43,14 @@ pub(in crate::cmd) struct BulkReport {
     /// Binary CIDs of all imported pins.
     #[serde(skip)]
     pub(in crate::cmd) imported: Vec<Box<[u8]>>,
+}
+
+fn is_real(mode: &BulkMode) -> bool {
+    !mode.dry_run
+}
+
+fn serialize_dry_run<S: Serializer>(mode: &BulkMode, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bool(mode.dry_run)
 }
 
 impl Text for BulkReport {

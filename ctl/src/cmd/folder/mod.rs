@@ -25,6 +25,7 @@ use super::{CommandContext, parse_link, pin_names::unknown_name, site::all_versi
 use crate::{
     args::help,
     exit::{CommandError, ExitReason},
+    output::Encoding,
 };
 
 #[derive(Debug, Subcommand)]
@@ -142,27 +143,57 @@ impl CommandContext {
             Some(FolderArgs::Set { name, retention }) => {
                 let missing =
                     || CommandError::local("changing the folder", "use --keep or --keep-within");
-                let set = client.set_retention(&name, retention.parse()?.ok_or_else(missing)?);
-                let set = set.inspect_ok(|folder| eprintln!("{}", describe_versions(folder)));
-                self.removing(Removal::Keep, set).await?;
+                self.set_retention(&name, retention.parse()?.ok_or_else(missing)?)
+                    .await?;
             }
             Some(FolderArgs::Rm {
                 target: (name, number),
-            }) => {
-                let removal = async {
-                    if let Some(number) = number {
-                        client.remove_folder_version(&name, number).await?;
-                        eprintln!("removed version {number} of {name}");
-                    } else {
-                        client.remove_folder(&name).await?;
-                        eprintln!("removed {name} with all versions");
-                    }
-                    Ok(())
-                };
-                self.removing(Removal::Folder, removal).await?;
-            }
+            }) => self.remove_folder(&name, number).await?,
         }
         Ok(ExitReason::Success)
+    }
+
+    async fn set_retention(&self, name: &str, retention: Retention) -> Result<(), CommandError> {
+        let removes = async || {
+            let folder = self.client.folder(name).await?;
+            Ok(folder.is_some_and(|folder| retention.is_exceeded_by(folder.versions)))
+        };
+        let set = self.client.set_retention(name, retention);
+        let set = set.inspect_ok(|folder| eprintln!("{}", describe_versions(folder)));
+        let folder = self.removing(Removal::Keep, removes, set).await?;
+        match self.encoding {
+            Encoding::Text => Ok(()),
+            _ => self.encoding.print(&FolderTable(vec![folder])),
+        }
+    }
+
+    /// Removes a folder, or only the version with a number.
+    async fn remove_folder(&self, name: &str, number: Option<u64>) -> Result<(), CommandError> {
+        let client = &self.client;
+        let removes = async || {
+            let newest = client.folder_version(name, "latest").await?.number;
+            Ok(match number {
+                Some(number) => {
+                    client
+                        .folder_version(name, &number.to_string())
+                        .await?
+                        .number
+                        != newest
+                }
+                None => true,
+            })
+        };
+        let removal = async {
+            if let Some(number) = number {
+                client.remove_folder_version(name, number).await?;
+                eprintln!("removed version {number} of {name}");
+            } else {
+                client.remove_folder(name).await?;
+                eprintln!("removed {name} with all versions");
+            }
+            Ok(())
+        };
+        self.removing(Removal::Folder, removes, removal).await
     }
 
     /// Returns the IPFS path of a CID, a link, or `NAME@VERSION/PATH`. For a whole folder, also returns its name.

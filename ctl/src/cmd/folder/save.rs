@@ -10,7 +10,7 @@ use indicatif::ProgressBar;
 use ipfs_cluster_ctl::{
     client::{
         EntryContent, Error,
-        upload::{FileCache, UploadGoal, UploadJob, UploadReport},
+        upload::{FileCache, UploadEvent, UploadGoal, UploadJob, UploadReport},
     },
     files::partial_file::replace_file,
 };
@@ -20,11 +20,11 @@ use ipfs_cluster_protocol::{
         folder::{FolderInfo, Retention, VersionOptions},
         pin::PinOptions,
     },
+    id::Cid,
     site::target_root,
     trash::Removal,
     units::format_size,
 };
-use ipfs_cluster_runtime::stderr;
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -37,6 +37,7 @@ use crate::{
         flags::{ImportFlags, PlacementFlags, WalkFlags, metadata},
         trash::QUOTA_NOTE,
         tree::{UploadTree, note_omitted},
+        undo::Undo,
         upload::UploadDisplay,
     },
     exit::{CommandError, ExitReason},
@@ -187,6 +188,56 @@ fn write_cache(directory: &Path, name: &str, cache: &FileCache) -> io::Result<()
         .try_for_each(|file| fs::remove_file(file.path()))
 }
 
+/// Undo for the versions that a save can end.
+struct Expiry<'a> {
+    undo: Undo<'a>,
+    /// `None` if the retention keeps all versions and one more.
+    line: Option<String>,
+    /// Root with which the save changes nothing.
+    unchanged: Option<Cid>,
+    keeps_retention: bool,
+}
+
+impl<'a> Expiry<'a> {
+    async fn new(
+        context: &'a CommandContext,
+        folder: Option<&FolderInfo>,
+        new: Option<Retention>,
+    ) -> Result<Self, Error> {
+        let mut expiry = Self {
+            undo: context.undo(Removal::Keep),
+            line: None,
+            unchanged: None,
+            keeps_retention: true,
+        };
+        if let Some(folder) = folder
+            && let retention = new.unwrap_or(folder.retention)
+            && retention.is_exceeded_by(folder.versions + 1)
+        {
+            expiry.line = Some(expiry.undo.line().await?);
+            expiry.keeps_retention = retention == folder.retention;
+            expiry.unchanged = target_root(&folder.newest.target)
+                .filter(|_| expiry.keeps_retention && !folder.newest.incomplete);
+        }
+        Ok(expiry)
+    }
+
+    /// Prints the undo if a version with this root can end older ones.
+    fn announce(&self, root: Option<Cid>, bar: &ProgressBar) -> Result<(), Error> {
+        let is_unchanged = root.is_some() && root == self.unchanged;
+        match self
+            .line
+            .as_ref()
+            .filter(|_| !is_unchanged)
+            .map(|line| self.undo.print(line, bar))
+        {
+            // A full log must not stop a nightly backup.
+            Some(Err(error)) if !self.keeps_retention => Err(Error::Upload(error.to_string())),
+            _ => Ok(()),
+        }
+    }
+}
+
 impl CommandContext {
     pub(super) async fn save_folder(&self, args: &SaveArgs) -> Result<ExitReason, CommandError> {
         let (params, mut version) = (args.params(None)?, VersionOptions::default());
@@ -210,10 +261,7 @@ impl CommandContext {
             UploadGoal::Folder(args.name.clone(), version),
         );
         let before = self.client.latest_folder(&args.name).await?;
-        if let Some(folder) = &before {
-            self.announce_retention(folder, retention, &display.bar)
-                .await?;
-        }
+        let expiry = Expiry::new(self, before.as_ref(), retention).await?;
         let base = before
             .as_ref()
             .and_then(|folder| target_root(&folder.newest.target));
@@ -224,9 +272,13 @@ impl CommandContext {
         job.cache = cached
             .and_then(|bytes| FileCache::from_bytes(&bytes))
             .unwrap_or_default();
+        let mut show = |event| match event {
+            UploadEvent::Pinning(root) => expiry.announce(root, &display.bar),
+            event => display.show(&event),
+        };
         let report = self
             .client
-            .upload(job, &mut |event| display.show(&event))
+            .upload(job, &mut show)
             .await
             .map_err(|error| with_quota_hint(error, before.as_ref()))?;
         display.bar.finish_and_clear();
@@ -242,7 +294,8 @@ impl CommandContext {
             true => eprintln!("read {read} in several passes over {all}, sent {sent}"),
             false => eprintln!("read {read} of {all}, sent {sent}"),
         }
-        self.print_saved(args, &report, before).await?;
+        self.print_saved(args, &report, before.as_ref(), &expiry.undo)
+            .await?;
         if display.problems == 0 {
             return Ok(ExitReason::Success);
         }
@@ -253,29 +306,12 @@ impl CommandContext {
         Ok(ExitReason::ProblemFound)
     }
 
-    /// Prints the undo if the next version can end older ones.
-    async fn announce_retention(
-        &self,
-        folder: &FolderInfo,
-        new: Option<Retention>,
-        bar: &ProgressBar,
-    ) -> Result<(), CommandError> {
-        let retention = new.unwrap_or(folder.retention);
-        if !retention.is_exceeded_by(folder.versions + 1) {
-            return Ok(());
-        }
-        match self.undo(Removal::Keep).announce(bar).await {
-            // A full log must not stop a nightly backup.
-            Err(_) if retention == folder.retention && stderr::has_failed() => Ok(()),
-            announced => announced,
-        }
-    }
-
     async fn print_saved(
         &self,
         args: &SaveArgs,
         report: &UploadReport,
-        before: Option<FolderInfo>,
+        before: Option<&FolderInfo>,
+        undo: &Undo<'_>,
     ) -> Result<(), CommandError> {
         // Another client may have added a version since.
         let latest = self.client.folder_history(&args.name, u64::MAX, 32).await?;
@@ -291,9 +327,7 @@ impl CommandContext {
         let (own, folder) = own
             .zip(self.client.folder(&args.name).await?)
             .ok_or_else(gone)?;
-        let unchanged = before
-            .as_ref()
-            .is_some_and(|before| before.newest.number == own.number);
+        let unchanged = before.is_some_and(|before| before.newest.number == own.number);
         self.encoding.print(&Saved {
             name: &args.name,
             version: own.number,
@@ -312,6 +346,8 @@ impl CommandContext {
         }
         eprintln!("{}", describe_versions(&folder));
         if before.is_some_and(|before| folder.versions < before.versions + u64::from(!unchanged)) {
+            // The version is saved, even if this fails.
+            let _ = undo.announce(&ProgressBar::hidden()).await;
             eprintln!("older versions went to the trash");
             if matches!(self.client.trash_info().await, Ok(Some(info)) if info.has_quota) {
                 eprintln!("{QUOTA_NOTE}");

@@ -21,6 +21,8 @@ use crate::{
 /// Result of an import.
 #[derive(Debug, Serialize)]
 pub(super) struct ImportReport {
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
     /// Number of pins that the command took from the sources, including the failed ones.
     pins: u64,
     /// Number of new pins. With `--dry-run`, the number of missing pins.
@@ -66,6 +68,7 @@ impl ImportReport {
             account.distrust_empty_sources();
         }
         let mut report = Self {
+            dry_run: copies.is_none(),
             entries: account.entries(),
             pins: account.sent.lines,
             added: account.sent.applied.saturating_sub(account.sent.raised),

@@ -422,14 +422,24 @@ impl CommandContext {
         let owner = self
             .of_owner(site.and_then(|site| site.tenant).as_deref())
             .await;
+        let removes = async || {
+            let previews = self.client.site(host).await?.previews;
+            Ok(!previews.is_empty() || unpin && preview.is_none())
+        };
         let removal = async {
             match preview {
-                Some(name) => self.client.remove_preview(host, name).await,
-                None if unpin => self.client.remove_and_unpin_site(host).await,
-                None => self.client.remove_site(host).await,
+                Some(name) => self.client.remove_preview(host, name).await?,
+                None if unpin => self.client.remove_and_unpin_site(host).await?,
+                None => self.client.remove_site(host).await?,
             }
+            let text = match preview {
+                Some(name) => format!("removed the preview {name} of {host}"),
+                None => format!("removed {host}"),
+            };
+            eprintln!("{}", printable(&text));
+            Ok(())
         };
-        owner.removing(Removal::Site, removal).await
+        owner.removing(Removal::Site, removes, removal).await
     }
 
     /// Fails before the upload of a preview that the peer would refuse.
@@ -467,10 +477,11 @@ impl CommandContext {
                 .set_site_version(host, &request, flags.keep, flags.message.as_deref());
         let site = match flags.keep {
             None => switch.await?,
-            Some(_) => {
+            Some(keep) => {
+                let removes = async || Ok(self.client.site(host).await?.versions >= keep.get());
                 let switch =
                     switch.inspect_ok(|site| eprintln!("versions kept: {}", site.versions));
-                self.removing(Removal::Keep, switch).await?
+                self.removing(Removal::Keep, removes, switch).await?
             }
         };
         self.print_switch(&site)

@@ -190,6 +190,7 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         {
             let mut kept = KeptLine::new(number, text, keeper.into());
             kept.unknown_name = unknown_name;
+            kept.only_name = details.only_names.contains(&position);
             kept.removed_names = details.removed_names.remove(&position).unwrap_or_default();
             result.kept.push(kept);
         }

@@ -132,6 +132,8 @@ pub struct BulkDetails {
     pub unknown_names: BTreeSet<usize>,
     /// Names that unpins have taken from claims that stay.
     pub removed_names: BTreeMap<usize, Vec<RemovedName>>,
+    /// Unpins of names that end no claim.
+    pub only_names: BTreeSet<usize>,
 }
 
 /// Changes of one CID with their positions in the request.

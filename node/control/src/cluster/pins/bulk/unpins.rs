@@ -111,6 +111,9 @@ impl BulkRun {
                     .await?
             }
         };
+        if !plan.ends_claim() {
+            self.details.lock().only_names.extend(positions.values());
+        }
         let is_kept = effect == ChangeEffect::Kept && !self.options.dry_run;
         let kept_at = is_kept.then(|| LogIndex(self.last_index.load(Ordering::Relaxed)));
         for removed in cluster.removed_names(cid, plan, kept_at).await {
