@@ -109,7 +109,8 @@ impl Client {
         keep: Option<NonZeroU64>,
         message: Option<&str>,
     ) -> Result<SiteInfo, Error> {
-        if keep.is_none() && message.is_none() {
+        // Only a request with a query gets the parameters of the client.
+        if keep.is_none() && message.is_none() && !request.force {
             return self.set_site(host, request).await;
         }
         self.check_site_options(host, keep, message).await?;

@@ -40,7 +40,7 @@ impl Caller {
 
     /// Makes all messages of this run repeat the flags.
     pub(crate) fn install(mut self) {
-        if !io::stderr().is_terminal() {
+        if !(io::stderr().is_terminal() && io::stdout().is_terminal()) {
             self.connection.clear();
         }
         if !self.connection.is_empty() || self.tenant.is_some() {

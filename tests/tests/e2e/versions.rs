@@ -241,3 +241,24 @@ fn new_cluster_gets_history_and_claims() {
         assert!(ctl(new, &["site", "history", "old.test"]).contains("1 (live)"));
     });
 }
+
+#[test]
+fn forced_deployment_fails_after_the_unpin_of_its_upload() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let (peer, port) = (&cluster.peers[0], cluster.peers[0].rest_port());
+        deploy(peer, HOST, 1, &["--force"]).await;
+        let added = http::upload(port, &format!("/add?deploy={HOST}"), b"page").await;
+        let added: Value = added.unwrap().json().unwrap();
+        let cid = added["cid"].as_str().unwrap();
+        let (code, _, printed) = peer.ctl(&["pin", "rm", cid]);
+        assert_eq!((code, printed.as_str()), (0, ""));
+        let body = json!({"target": cid, "force": true}).to_string();
+        for below in ["", "/previews/a"] {
+            let path = format!("/sites/{HOST}{below}?needs-pin=true");
+            let response = http::send(port, "POST", &path, "", body.as_bytes()).await;
+            assert_eq!(response.unwrap().status, 409, "{path}");
+        }
+        assert_eq!(history(peer), "1*");
+    });
+}

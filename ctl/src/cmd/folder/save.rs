@@ -193,7 +193,7 @@ struct Expiry<'a> {
     undo: Undo<'a>,
     /// `None` if the retention keeps all versions and one more.
     line: Option<String>,
-    /// Root with which the save changes nothing.
+    /// Root with which the save ends no version.
     unchanged: Option<Cid>,
     keeps_retention: bool,
 }
@@ -216,8 +216,9 @@ impl<'a> Expiry<'a> {
         {
             expiry.line = Some(expiry.undo.line().await?);
             expiry.keeps_retention = retention == folder.retention;
+            // A restore or an incomplete version can have left a surplus.
             expiry.unchanged = target_root(&folder.newest.target)
-                .filter(|_| expiry.keeps_retention && !folder.newest.incomplete);
+                .filter(|_| !retention.is_exceeded_by(folder.versions));
         }
         Ok(expiry)
     }

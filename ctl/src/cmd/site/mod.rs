@@ -20,6 +20,7 @@ use ipfs_cluster_protocol::{
         add::AddParams,
         copies::CopiesGoal,
         pin::PinOptions,
+        query::Query,
         site::{
             PREVIEW_LIFETIME, SetSiteRequest, SiteInfo, VERSION_PAGE_MAX, VersionInfo, parse_host,
             parse_preview_lifetime, parse_preview_name, split_name,
@@ -386,8 +387,10 @@ impl CommandContext {
         display.bar.finish_and_clear();
         eprintln!("uploaded {} as {root}", format_size(tree.bytes));
         let (target, force) = (format!("/ipfs/{root}"), args.switch.force);
+        // An unpin may have given the upload up.
+        let uploader = self.pinning_with(&Query::parse(if force { "needs-pin=true" } else { "" }));
         let Some(name) = &args.preview else {
-            return self.switch_site(&host, target, &args.switch).await;
+            return uploader.switch_site(&host, target, &args.switch).await;
         };
         if !force {
             self.wait_for_content(root, args.switch.timeout()?).await?;
@@ -396,7 +399,7 @@ impl CommandContext {
             SetSiteRequest { target, force },
             args.expire_in.unwrap_or(PREVIEW_LIFETIME),
         );
-        let preview = self
+        let preview = uploader
             .client
             .set_preview(&host, name, &request, lifetime)
             .await?;
@@ -424,20 +427,14 @@ impl CommandContext {
             .await;
         let removes = async || {
             let previews = self.client.site(host).await?.previews;
-            Ok(!previews.is_empty() || unpin && preview.is_none())
+            Ok(!previews.is_empty() || host.contains(".preview.") || unpin && preview.is_none())
         };
         let removal = async {
             match preview {
-                Some(name) => self.client.remove_preview(host, name).await?,
-                None if unpin => self.client.remove_and_unpin_site(host).await?,
-                None => self.client.remove_site(host).await?,
+                Some(name) => self.client.remove_preview(host, name).await,
+                None if unpin => self.client.remove_and_unpin_site(host).await,
+                None => self.client.remove_site(host).await,
             }
-            let text = match preview {
-                Some(name) => format!("removed the preview {name} of {host}"),
-                None => format!("removed {host}"),
-            };
-            eprintln!("{}", printable(&text));
-            Ok(())
         };
         owner.removing(Removal::Site, removes, removal).await
     }

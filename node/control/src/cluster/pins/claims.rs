@@ -52,6 +52,18 @@ impl Cluster {
         self
     }
 
+    /// Returns a handle whose deployments fail without a pin, also forced ones.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needing_pin(mut self, needs_pin: bool) -> Self {
+        self.2.needs_pin = needs_pin;
+        self
+    }
+
+    pub(crate) fn needs_pin(&self) -> bool {
+        self.2.needs_pin
+    }
+
     /// Returns a handle whose unpins only remove a name, unless it is empty. A pin ends with its last name.
     #[doc(hidden)]
     #[must_use]

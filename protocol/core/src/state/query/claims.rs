@@ -105,7 +105,7 @@ pub(super) fn describe(read: &dyn StateRead, claim: Claim) -> Result<DescribedCl
 fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, String), StoreError> {
     let cid = &claim.spec.cid;
     let removal = command_of(claim.tenant(), &format!("pin rm {cid}"));
-    let unpin = format!("run \"pin rm {cid}\"");
+    let unpin = format!("run \"{removal}\"");
     let expiry = claim
         .spec
         .expire_at
@@ -127,7 +127,7 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
         ),
         Owner::Tenant(tenant, _) => (
             format!("a pin of tenant {tenant}{}", named(&claim.spec)),
-            format!("run \"{removal}\""),
+            unpin,
         ),
         Owner::TenantUpdate(tenant, to) => (
             format!("the predecessor of {to} for tenant {tenant}"),

@@ -42,8 +42,8 @@ pub(super) fn version_ends_with_unpin(
     Ok(!has_retention && !is_live(read, key, number)?)
 }
 
-/// Returns the uploads of deployments that an unpin by their owner gives up: all, if the owner has no other claim on
-/// the CID. Those of a tree stay, because `ipfs add --pin=false` has acknowledged them.
+/// Returns the uploads of deployments that an unpin by their owner gives up: all, if nothing else keeps the pin. A tenant
+/// sees only its own claims. The uploads of a tree stay, because `ipfs add --pin=false` has acknowledged them.
 pub(super) fn given_up_uploads(
     read: &dyn StateRead,
     tenant: Option<&str>,
@@ -53,19 +53,21 @@ pub(super) fn given_up_uploads(
         return Ok(Vec::new());
     };
     let mut uploads = store::page(read, seq, &[kind::DEPLOYMENT], None, PAGE_MAX)?;
+    let of_all_owners = uploads.len() as u64;
     uploads.retain(|claim| {
         claim.tenant() == tenant && matches!(&claim.owner, Owner::Deployment(key) if !is_tree(key))
     });
     if uploads.is_empty() || StateHeader::load(read)?.feature_level < LEVEL_VERSIONS {
         return Ok(Vec::new());
     }
-    let counts = ClaimCounts::of(Some(&row));
-    let own = match tenant {
-        Some(name) => store::with_prefix(read, &store::payer_prefix(seq, name), uploads.len() + 1)?
-            .len() as u64,
-        None => counts.count().saturating_sub(counts.of_tenants),
+    let has_only_uploads = match tenant {
+        Some(name) => {
+            let prefix = store::payer_prefix(seq, name);
+            store::with_prefix(read, &prefix, uploads.len() + 1)?.len() == uploads.len()
+        }
+        None => ClaimCounts::of(Some(&row)).count() == of_all_owners,
     };
-    Ok(match own == uploads.len() as u64 {
+    Ok(match has_only_uploads {
         true => uploads,
         false => Vec::new(),
     })

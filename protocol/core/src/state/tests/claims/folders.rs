@@ -337,7 +337,7 @@ fn version_ends_only_by_its_number() {
 }
 
 #[test]
-fn unpin_gives_up_uploads_that_are_the_only_claims_of_their_owner() {
+fn unpin_gives_up_uploads_if_nothing_else_keeps_their_pin() {
     let state = &mut with_quota(100);
     let of_operator = |key: &str| add_claim(Owner::Deployment(key.to_owned()), sized(1, 30));
     state.apply_ok(of_operator("/photos"));
@@ -350,12 +350,9 @@ fn unpin_gives_up_uploads_that_are_the_only_claims_of_their_owner() {
     state.apply_ok(of_operator("a.test"));
     state.apply_ok(pin_command(sized(1, 30), &[1], IfRev::Any));
     state.apply_ok(request("a", sized(1, 30), None, None));
-    for (command, claims) in [
-        (unpin(1), 4),
-        (unpin(1), 2),
-        (release("a", 1), 1),
-        (release("a", 1), 0),
-    ] {
+    state.apply_ok(unpin(1));
+    state.rejected(unpin(1));
+    for (command, claims) in [(release("a", 1), 3), (unpin(1), 1), (release("a", 1), 0)] {
         state.apply_ok(command);
         assert_eq!(owners(state, 1).len(), claims);
     }
