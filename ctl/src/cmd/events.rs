@@ -95,7 +95,7 @@ impl CommandContext {
             (false, _) => Ok(()),
             (true, None) => Err(stopped()),
             (true, Some(index)) => Err(stopped().with_hint(format!(
-                "continue at another peer: `ipfs-cluster-ctl events --follow --since {index}`"
+                "continue at another peer: `ipfs-cluster-ctl --host OTHER events --follow --since {index}`"
             ))),
         }
     }

@@ -254,7 +254,7 @@ impl CommandContext {
                 Err(_) if responded_at.elapsed() < STOPPED_TIMEOUT => {}
                 Err(e) => {
                     let text = format!("the peer no longer responds: {e}");
-                    let hint = "check the members at another peer: `ipfs-cluster-ctl peers ls`";
+                    let hint = "check the members at another peer: `ipfs-cluster-ctl --host OTHER peers ls`";
                     let error = CommandError::local("waiting for the removal", text);
                     return Err(error.with_hint(hint));
                 }

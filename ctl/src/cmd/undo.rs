@@ -163,10 +163,9 @@ impl CommandContext {
     }
 }
 
-/// Returns whether a bulk unpin with this result of its dry run ends a claim.
-pub(super) fn ends_claims(plan: &BulkResult) -> bool {
-    let only_names = plan.kept.iter().filter(|line| line.only_name);
-    plan.applied > only_names.count() as u64
+/// Returns whether unpins with this result of their dry run leave a row in the trash.
+pub(super) fn fills_trash(plan: &BulkResult) -> bool {
+    plan.applied > plan.without_trash
 }
 
 impl Undo<'_> {

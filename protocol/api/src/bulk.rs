@@ -192,6 +192,10 @@ pub struct BulkResult {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleted_versions: Vec<super::claim::OwnerInfo>,
+    /// With `dry-run=true`, the number of the changes that leave no row in the trash: unpins of one of several names, and of uploads.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "crate::json::is_zero")]
+    pub without_trash: u64,
 }
 
 /// Unpin after which the pin stays.
@@ -210,10 +214,6 @@ pub struct KeptLine {
     /// Name in the line, once for each claim that stays without it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed_names: Vec<RemovedName>,
-    /// Whether the line only removes a name, so that nothing goes to the trash.
-    #[doc(hidden)]
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub only_name: bool,
 }
 
 impl KeptLine {
@@ -226,7 +226,6 @@ impl KeptLine {
             claim,
             unknown_name: None,
             removed_names: Vec::new(),
-            only_name: false,
         }
     }
 }

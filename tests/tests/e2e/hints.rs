@@ -129,6 +129,10 @@ fn only_removals_print_an_undo() {
         check(0, "folder set photos --keep 5", 0);
         check(0, "folder rm photos", 1);
 
+        check(0, "tenant create acme", 0);
+        check(0, "--tenant acme folder save DIR photos", 0);
+        check(2, &format!("--tenant acme pin rm {}", version.trim()), 0);
+
         check(0, "site deploy DIR a.test --keep 1", 0);
         check(0, "site rm a.test", 0);
         write("3");

@@ -41,7 +41,7 @@ use super::{
     list::{Columns, Unread},
     removed_names::NameUndo,
     tenant::{remove_factors, select_line},
-    undo::{Undo, ends_claims},
+    undo::{Undo, fills_trash},
 };
 use crate::{
     exit::{CommandError, ExitReason},
@@ -342,7 +342,7 @@ impl CommandContext {
         let request = self.send_lines(body.clone(), job, mode);
         if job.removes() && has_names(&body) {
             let plan = self.plan_unpins(body).await?;
-            if ends_claims(&plan) {
+            if fills_trash(&plan) {
                 undo.announce(bar).await?;
             }
             names.announce(&plan)?;

@@ -180,6 +180,7 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
             let versions = cluster.unpinned_versions(cid).await?;
             let versions = versions.iter().map(Into::into);
             result.deleted_versions.extend(versions);
+            result.without_trash += u64::from(cluster.gives_up_uploads(cid).await?);
         }
         let unknown_name = details
             .unknown_names
@@ -190,7 +191,7 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
         {
             let mut kept = KeptLine::new(number, text, keeper.into());
             kept.unknown_name = unknown_name;
-            kept.only_name = details.only_names.contains(&position);
+            result.without_trash += u64::from(details.only_names.contains(&position));
             kept.removed_names = details.removed_names.remove(&position).unwrap_or_default();
             result.kept.push(kept);
         }

@@ -143,6 +143,15 @@ impl Cluster {
         .await
     }
 
+    /// Returns whether an unpin would only give up uploads in the local state.
+    #[doc(hidden)]
+    pub async fn gives_up_uploads(&self, cid: Cid) -> Result<bool, ClusterError> {
+        let tenant = self.tenant().map(str::to_owned);
+        let read =
+            self.read_state(move |state| query::given_up_uploads(state, tenant.as_deref(), &cid));
+        Ok(!read.await?.is_empty())
+    }
+
     /// Pins `to` with the options of `from`, and unpins `from` when `to` has its copies. While a
     /// member lacks claims, unpins it at once. Fails while an update of `from` to another CID is unfinished.
     pub async fn replace_pin(&self, from: Cid, to: Cid) -> Result<(Pin, Commit), ClusterError> {

@@ -44,7 +44,8 @@ pub(super) fn version_ends_with_unpin(
 
 /// Returns the uploads of deployments that an unpin by their owner gives up: all, if nothing else keeps the pin. A tenant
 /// sees only its own claims. The uploads of a tree stay, because `ipfs add --pin=false` has acknowledged them.
-pub(super) fn given_up_uploads(
+#[doc(hidden)]
+pub fn given_up_uploads(
     read: &dyn StateRead,
     tenant: Option<&str>,
     cid: &Cid,
@@ -53,7 +54,6 @@ pub(super) fn given_up_uploads(
         return Ok(Vec::new());
     };
     let mut uploads = store::page(read, seq, &[kind::DEPLOYMENT], None, PAGE_MAX)?;
-    let of_all_owners = uploads.len() as u64;
     uploads.retain(|claim| {
         claim.tenant() == tenant && matches!(&claim.owner, Owner::Deployment(key) if !is_tree(key))
     });
@@ -65,7 +65,7 @@ pub(super) fn given_up_uploads(
             let prefix = store::payer_prefix(seq, name);
             store::with_prefix(read, &prefix, uploads.len() + 1)?.len() == uploads.len()
         }
-        None => ClaimCounts::of(Some(&row)).count() == of_all_owners,
+        None => ClaimCounts::of(Some(&row)).count() == uploads.len() as u64,
     };
     Ok(match has_only_uploads {
         true => uploads,

@@ -132,7 +132,7 @@ pub struct BulkDetails {
     pub unknown_names: BTreeSet<usize>,
     /// Names that unpins have taken from claims that stay.
     pub removed_names: BTreeMap<usize, Vec<RemovedName>>,
-    /// Unpins of names that end no claim.
+    /// Unpins of names in a dry run that end no claim.
     pub only_names: BTreeSet<usize>,
 }
 

@@ -111,7 +111,7 @@ impl BulkRun {
                     .await?
             }
         };
-        if !plan.ends_claim() {
+        if self.options.dry_run && !plan.ends_claim() {
             self.details.lock().only_names.extend(positions.values());
         }
         let is_kept = effect == ChangeEffect::Kept && !self.options.dry_run;

@@ -351,15 +351,19 @@ fn unpin_gives_up_uploads_if_nothing_else_keeps_their_pin() {
     state.apply_ok(pin_command(sized(1, 30), &[1], IfRev::Any));
     state.apply_ok(request("a", sized(1, 30), None, None));
     state.apply_ok(unpin(1));
-    state.rejected(unpin(1));
-    for (command, claims) in [(release("a", 1), 3), (unpin(1), 1), (release("a", 1), 0)] {
-        state.apply_ok(command);
+    for claims in [3, 2] {
+        state.rejected(unpin(1));
+        state.apply_ok(release("a", 1));
         assert_eq!(owners(state, 1).len(), claims);
     }
     assert_eq!(bytes(state), 0);
+    state.apply_ok(unpin(1));
+    assert_eq!(owners(state, 1), []);
 
-    state.apply_ok(of_operator(&tree_key(None)));
-    state.rejected(unpin(1));
+    for key in [&tree_key(None), "/photos"] {
+        state.apply_ok(of_operator(key));
+        state.rejected(unpin(1));
+    }
 }
 
 /// Folder and its versions.
