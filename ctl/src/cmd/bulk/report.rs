@@ -300,6 +300,7 @@ mod tests {
                 failed: Vec::new(),
                 kept: Vec::new(),
                 deleted_versions: Vec::new(),
+                without_trash: 0,
                 raised: 0,
             },
             action,
