@@ -187,11 +187,7 @@ impl Undo<'_> {
             Err(error) => error.status() != 404 || error.is_unsupported(),
         };
         let line = self.line().await?;
-        if line == NO_TRASH_WARNING
-            || may_remove().await
-            || !self.context.catch_up().await
-            || may_remove().await
-        {
+        if may_remove().await || !self.context.catch_up().await || may_remove().await {
             self.print(&line, &ProgressBar::hidden())?;
         }
         Ok(())

@@ -12,7 +12,7 @@ use ipfs_cluster_ctl::client::{
 };
 
 use super::status::progress_bar;
-use crate::output::table::printable;
+use crate::{exit::CommandError, output::table::printable};
 
 /// Minimum time between two messages about retries. Concurrent requests fail together.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -62,4 +62,14 @@ impl UploadDisplay {
         }
         Ok(())
     }
+}
+
+/// Explains the refusal of a version whose upload has lost its pin.
+pub(super) fn with_unpin_hint(mut error: CommandError) -> CommandError {
+    if let CommandError::Request(Error::Api { message, hint, .. }) = &mut error
+        && message.contains("the content is not pinned")
+    {
+        *hint = Some("an unpin has given the upload up; repeat the command".to_owned());
+    }
+    error
 }

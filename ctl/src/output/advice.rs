@@ -65,10 +65,10 @@ impl Caller {
 
     /// Returns what a command lacks that starts between two parts of a text.
     fn start_of_command(&self, before: &str, rest: &str) -> Option<String> {
-        let is_owned = is_owned(command_at(before, rest)?);
+        let command = command_at(before, rest)?;
         let start = Self {
             connection: self.connection.clone(),
-            tenant: self.tenant.clone().filter(|_| is_owned),
+            tenant: self.tenant.clone().filter(|_| is_owned(command)),
         }
         .command("");
         let skipped = if before.ends_with(PROGRAM) {
@@ -76,7 +76,7 @@ impl Caller {
         } else {
             0
         };
-        (start != PROGRAM).then(|| start[skipped..].to_owned())
+        (start != PROGRAM || command.starts_with('-')).then(|| start[skipped..].to_owned())
     }
 }
 
@@ -140,10 +140,13 @@ fn quotation_len(before: &str, rest: &str) -> usize {
 mod tests {
     use super::*;
 
-    /// In `marked`, `+` stands for both flags and `=` for the host. `*` and `~` also stand for the program.
+    /// In `marked`, `+` stands for both flags and `=` for the host. `*` and `^` also stand for the program,
+    /// and `~` for the program with the host or for nothing.
     fn assert_completes(marked: &str) {
-        let text = marked.replace(['+', '=', '*', '~'], "");
-        let marked = marked.replace('*', "ipfs-cluster-ctl +");
+        let text = marked.replace(['+', '=', '*', '~', '^'], "");
+        let marked = marked
+            .replace('*', "ipfs-cluster-ctl +")
+            .replace('^', "ipfs-cluster-ctl =");
         let mut caller = Caller {
             connection: "--host h ".to_owned(),
             tenant: Some("e".to_owned()),
@@ -161,7 +164,7 @@ mod tests {
         for marked in [
             "next: ipfs-cluster-ctl +name publish CID, or `ipfs-cluster-ctl +ls`",
             "`*trash ls` shows the operator's; save it with `*get`",
-            r#"run "*trash empty CID" and then "*pin rm CID", or run "~--tenant a pin rm CID""#,
+            r#"run "*trash empty CID" and then "*pin rm CID", or run "^--tenant a pin rm CID""#,
             "see `ipfs-cluster-ctl =overview`, `ipfs-cluster-ctl =pin explain CID` or `ipfs files ls`",
             "ipfs-cluster-ctl --host h --tenant e trash restore; `connection save` keeps it",
             "`ipfs-cluster-ctl +restore --overwrite FILE`, `*token revoke NAME` or `~token create a --tenant e`",

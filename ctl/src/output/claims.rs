@@ -4,6 +4,7 @@ use ipfs_cluster_protocol::api::edit::format_factors;
 use ipfs_cluster_protocol::{api::claim::ClaimInfo, pin::PinMode};
 
 use super::{
+    advice::with_flags,
     table::printable,
     text::{Text, format_time},
 };
@@ -16,7 +17,7 @@ impl Text for ClaimInfo {
             PinMode::Recursive => "Recursive",
         };
         let expires = self.expire_at.map_or_else(|| "∞".to_owned(), format_time);
-        let (role, ending) = (printable(&self.role), printable(&self.ending));
+        let (role, ending) = (printable(&self.role), with_flags(&printable(&self.ending)));
         format!(
             "  > Kept as {role} | Repl. Factor: {factors} | {mode} | Exp: {expires}\n    \
              To end: {ending}\n"

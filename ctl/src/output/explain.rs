@@ -77,7 +77,10 @@ fn render(explained: &PinExplanation, now: Timestamp) -> String {
     let is_notable =
         |claim: &&ClaimInfo| pin.claims.is_some() || names_in(&claim.metadata).next().is_some();
     for claim in explained.claims.iter().filter(is_notable) {
-        let (role, ending) = (printable(&claim.role), printable(&claim.ending));
+        let (role, ending) = (
+            printable(&claim.role),
+            super::advice::with_flags(&printable(&claim.ending)),
+        );
         let _ = writeln!(out, "claim: {role}; to end it, {ending}");
     }
     let count = pin.claims.as_ref().map_or(0, |claims| claims.count);

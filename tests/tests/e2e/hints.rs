@@ -133,7 +133,14 @@ fn only_removals_print_an_undo() {
         check(0, "--tenant acme folder save DIR photos", 0);
         check(2, &format!("--tenant acme pin rm {}", version.trim()), 0);
 
-        check(0, "site deploy DIR a.test --keep 1", 0);
+        for (flags, text) in [("--keep 1", "4"), ("--preview p", "5")] {
+            let deploy = format!("site deploy DIR a.test {flags}");
+            check(0, &deploy, 0);
+            check(0, &deploy, 0);
+            write(text);
+            check(0, &deploy, 1);
+        }
+        check(0, "site rm a.test --preview p", 1);
         check(0, "site rm a.test", 0);
         write("3");
         for name in ["a", "b", "c", "d"] {

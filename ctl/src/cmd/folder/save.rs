@@ -38,7 +38,7 @@ use crate::{
         trash::QUOTA_NOTE,
         tree::{UploadTree, note_omitted},
         undo::Undo,
-        upload::UploadDisplay,
+        upload::{UploadDisplay, with_unpin_hint},
     },
     exit::{CommandError, ExitReason},
     output::{table::printable, units::counted},
@@ -281,7 +281,7 @@ impl CommandContext {
             .client
             .upload(job, &mut show)
             .await
-            .map_err(|error| with_quota_hint(error, before.as_ref()))?;
+            .map_err(|error| with_unpin_hint(with_quota_hint(error, before.as_ref()).into()))?;
         display.bar.finish_and_clear();
         if let Err(error) = caches
             .and_then(|directory| write_cache(&directory, &report.root.to_string(), &report.cache))

@@ -41,7 +41,7 @@ use super::{
     flags::optional_duration,
     ignore::IgnoreRules,
     tree::{UploadTree, WalkOptions, note_omitted},
-    upload::UploadDisplay,
+    upload::{UploadDisplay, with_unpin_hint},
 };
 use crate::{
     args::help,
@@ -282,7 +282,7 @@ impl CommandContext {
     pub(super) async fn site(&self, command: Option<SiteArgs>) -> Result<ExitReason, CommandError> {
         match command {
             None => return Ok(help(&["site"])),
-            Some(SiteArgs::Deploy(args)) => self.deploy(&args).await?,
+            Some(SiteArgs::Deploy(args)) => self.deploy(&args).await.map_err(with_unpin_hint)?,
             Some(SiteArgs::Set {
                 host,
                 target,
@@ -399,10 +399,12 @@ impl CommandContext {
             SetSiteRequest { target, force },
             args.expire_in.unwrap_or(PREVIEW_LIFETIME),
         );
-        let preview = uploader
-            .client
-            .set_preview(&host, name, &request, lifetime)
-            .await?;
+        let removes = async || {
+            let mut previews = self.client.site(&host).await?.previews.into_iter();
+            Ok(previews.any(|old| old.name == *name && old.target != request.target))
+        };
+        let set = uploader.client.set_preview(&host, name, &request, lifetime);
+        let preview = self.removing(Removal::Keep, removes, set).await?;
         eprintln!(
             "the preview ends at {}; {host} is unchanged",
             format_time(preview.expires_at.whole_seconds())
@@ -475,7 +477,10 @@ impl CommandContext {
         let site = match flags.keep {
             None => switch.await?,
             Some(keep) => {
-                let removes = async || Ok(self.client.site(host).await?.versions >= keep.get());
+                let removes = async || {
+                    let site = self.client.site(host).await?;
+                    Ok(site.versions + u64::from(site.target != request.target) > keep.get())
+                };
                 let switch =
                     switch.inspect_ok(|site| eprintln!("versions kept: {}", site.versions));
                 self.removing(Removal::Keep, removes, switch).await?
