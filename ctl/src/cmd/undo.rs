@@ -118,10 +118,10 @@ impl CommandContext {
         Ok(info.is_some_and(|info| info.enabled))
     }
 
-    /// Lets the peer apply all acknowledged writes. Returns `false` without a quorum.
+    /// Lets the peer apply all acknowledged writes. Returns `false` without a quorum. The token of one site cannot ask.
     pub(super) async fn catch_up(&self) -> bool {
         let latest = tokio::time::timeout(CATCH_UP_MAX, self.client.latest_trash_info());
-        matches!(latest.await, Ok(Ok(_)))
+        matches!(latest.await, Ok(Ok(_) | Err(Error::Api { code: 403, .. })))
     }
 
     pub(super) fn undo(&self, reason: Removal) -> Undo<'_> {
@@ -187,7 +187,12 @@ impl Undo<'_> {
             Err(error) => error.status() != 404 || error.is_unsupported(),
         };
         let line = self.line().await?;
-        if may_remove().await || !self.context.catch_up().await || may_remove().await {
+        // An older peer cannot catch up.
+        if self.is_unpin && line == NO_TRASH_WARNING
+            || may_remove().await
+            || !self.context.catch_up().await
+            || may_remove().await
+        {
             self.print(&line, &ProgressBar::hidden())?;
         }
         Ok(())
@@ -222,7 +227,7 @@ impl Undo<'_> {
     }
 
     /// Tells what a removal that has succeeded has left in the trash. A CID speeds up the search.
-    pub(super) async fn finish(self, cid: Option<Cid>) {
+    pub(super) async fn finish(&self, cid: Option<Cid>) {
         // The undo is valid without these notes.
         let _ = self.describe_rows(cid).await;
     }

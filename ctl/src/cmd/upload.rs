@@ -69,7 +69,8 @@ pub(super) fn with_unpin_hint(mut error: CommandError) -> CommandError {
     if let CommandError::Request(Error::Api { message, hint, .. }) = &mut error
         && message.contains("the content is not pinned")
     {
-        *hint = Some("an unpin has given the upload up; repeat the command".to_owned());
+        *hint =
+            Some("the upload has ended, for example by an unpin; repeat the command".to_owned());
     }
     error
 }

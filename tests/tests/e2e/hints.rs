@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, random_cid, wait_until};
+use ipfs_cluster_tests::{Cluster, Peer, Setup, random_cid, tenants::start_with_login, wait_until};
 
 use crate::{id, owners::run, run_test};
 
@@ -126,10 +126,19 @@ fn only_removals_print_an_undo() {
         ] {
             check(2, refused, 0);
         }
-        check(0, "folder set photos --keep 5", 0);
+        check(0, "folder set photos --keep-within 30d", 0);
+        for text in ["6", "7"] {
+            write(text);
+            check(0, "folder save DIR photos", 0);
+        }
+        check(0, "folder set photos --keep-within 20d", 0);
+        check(0, "folder set photos --keep 2", 1);
         check(0, "folder rm photos", 1);
 
-        check(0, "tenant create acme", 0);
+        check(0, "tenant create acme --domain b.test", 0);
+        check(0, "--tenant acme site deploy DIR b.test", 0);
+        write("2");
+        assert!(check(0, "site deploy DIR b.test --keep 1", 1).contains("--tenant acme trash"));
         check(0, "--tenant acme folder save DIR photos", 0);
         check(2, &format!("--tenant acme pin rm {}", version.trim()), 0);
 
@@ -150,5 +159,24 @@ fn only_removals_print_an_undo() {
         assert!(check(0, "pin rm a", 1).contains("--names"));
         assert!(check(0, "pin rm b c", 1).contains("--names"));
         assert!(check(0, "pin rm d", 1).contains("--removal"));
+    });
+}
+
+#[test]
+fn token_of_one_site_learns_only_real_removals() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let token = operator.token(peer, "ci --scope pin --site a.test");
+        std::fs::create_dir(peer.dir.join("site")).unwrap();
+        for (page, removes) in [("1", false), ("1", false), ("2", true)] {
+            std::fs::write(peer.dir.join("site/index.html"), page).unwrap();
+            let (code, printed) = token.run(peer, "site deploy --keep 1 site a.test");
+            assert_eq!(
+                (code, printed.contains("--removal")),
+                (0, removes),
+                "{printed}"
+            );
+        }
     });
 }

@@ -1,5 +1,6 @@
 //! `folder`: stores folders under names, and lists, compares and removes their versions.
 
+mod expiry;
 mod save;
 mod text;
 
@@ -154,10 +155,7 @@ impl CommandContext {
     }
 
     async fn set_retention(&self, name: &str, retention: Retention) -> Result<(), CommandError> {
-        let removes = async || {
-            let folder = self.client.folder(name).await?;
-            Ok(folder.is_some_and(|folder| retention.is_exceeded_by(folder.versions)))
-        };
+        let removes = async || self.ends_version(name, retention).await;
         let set = self.client.set_retention(name, retention);
         let set = set.inspect_ok(|folder| eprintln!("{}", describe_versions(folder)));
         let folder = self.removing(Removal::Keep, removes, set).await?;

@@ -6,7 +6,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use indicatif::ProgressBar;
 use ipfs_cluster_ctl::{
     client::{
         EntryContent, Error,
@@ -17,25 +16,24 @@ use ipfs_cluster_ctl::{
 use ipfs_cluster_protocol::{
     api::{
         add::{AddParams, CidProfile},
-        folder::{FolderInfo, Retention, VersionOptions},
+        folder::{FolderInfo, VersionOptions},
         pin::PinOptions,
     },
-    id::Cid,
     site::target_root,
-    trash::Removal,
     units::format_size,
 };
 use sha2::{Digest, Sha256};
 
 use super::{
-    RetentionFlags, parse_name,
+    RetentionFlags,
+    expiry::Expiry,
+    parse_name,
     text::{Saved, describe_versions},
 };
 use crate::{
     cmd::{
         CommandContext,
         flags::{ImportFlags, PlacementFlags, WalkFlags, metadata},
-        trash::QUOTA_NOTE,
         tree::{UploadTree, note_omitted},
         undo::Undo,
         upload::{UploadDisplay, with_unpin_hint},
@@ -188,57 +186,6 @@ fn write_cache(directory: &Path, name: &str, cache: &FileCache) -> io::Result<()
         .try_for_each(|file| fs::remove_file(file.path()))
 }
 
-/// Undo for the versions that a save can end.
-struct Expiry<'a> {
-    undo: Undo<'a>,
-    /// `None` if the retention keeps all versions and one more.
-    line: Option<String>,
-    /// Root with which the save ends no version.
-    unchanged: Option<Cid>,
-    keeps_retention: bool,
-}
-
-impl<'a> Expiry<'a> {
-    async fn new(
-        context: &'a CommandContext,
-        folder: Option<&FolderInfo>,
-        new: Option<Retention>,
-    ) -> Result<Self, Error> {
-        let mut expiry = Self {
-            undo: context.undo(Removal::Keep),
-            line: None,
-            unchanged: None,
-            keeps_retention: true,
-        };
-        if let Some(folder) = folder
-            && let retention = new.unwrap_or(folder.retention)
-            && retention.is_exceeded_by(folder.versions + 1)
-        {
-            expiry.line = Some(expiry.undo.line().await?);
-            expiry.keeps_retention = retention == folder.retention;
-            // A restore or an incomplete version can have left a surplus.
-            expiry.unchanged = target_root(&folder.newest.target)
-                .filter(|_| !retention.is_exceeded_by(folder.versions));
-        }
-        Ok(expiry)
-    }
-
-    /// Prints the undo if a version with this root can end older ones.
-    fn announce(&self, root: Option<Cid>, bar: &ProgressBar) -> Result<(), Error> {
-        let is_unchanged = root.is_some() && root == self.unchanged;
-        match self
-            .line
-            .as_ref()
-            .filter(|_| !is_unchanged)
-            .map(|line| self.undo.print(line, bar))
-        {
-            // A full log must not stop a nightly backup.
-            Some(Err(error)) if !self.keeps_retention => Err(Error::Upload(error.to_string())),
-            _ => Ok(()),
-        }
-    }
-}
-
 impl CommandContext {
     pub(super) async fn save_folder(&self, args: &SaveArgs) -> Result<ExitReason, CommandError> {
         let (params, mut version) = (args.params(None)?, VersionOptions::default());
@@ -347,12 +294,8 @@ impl CommandContext {
         }
         eprintln!("{}", describe_versions(&folder));
         if before.is_some_and(|before| folder.versions < before.versions + u64::from(!unchanged)) {
-            // The version is saved, even if this fails.
-            let _ = undo.announce(&ProgressBar::hidden()).await;
             eprintln!("older versions went to the trash");
-            if matches!(self.client.trash_info().await, Ok(Some(info)) if info.has_quota) {
-                eprintln!("{QUOTA_NOTE}");
-            }
+            undo.finish(None).await;
         }
         Ok(())
     }

@@ -404,7 +404,8 @@ impl CommandContext {
             Ok(previews.any(|old| old.name == *name && old.target != request.target))
         };
         let set = uploader.client.set_preview(&host, name, &request, lifetime);
-        let preview = self.removing(Removal::Keep, removes, set).await?;
+        let owner = self.owner_of_site(&host).await?;
+        let preview = owner.removing(Removal::Keep, removes, set).await?;
         eprintln!(
             "the preview ends at {}; {host} is unchanged",
             format_time(preview.expires_at.whole_seconds())
@@ -413,20 +414,24 @@ impl CommandContext {
         self.encoding.print(&preview)
     }
 
+    /// Returns the context for the undo of a change of a site.
+    async fn owner_of_site(&self, host: &str) -> Result<Self, Error> {
+        let site = match self.client.site(host).await {
+            // The change reports these itself.
+            Err(Error::Api { code: ..500, .. }) => None,
+            found => Some(found?),
+        };
+        Ok(self
+            .of_owner(site.and_then(|site| site.tenant).as_deref())
+            .await)
+    }
+
     async fn remove_site(
         &self,
         host: &str,
         preview: Option<&str>,
         unpin: bool,
     ) -> Result<(), CommandError> {
-        let site = match self.client.site(host).await {
-            // The removal reports these itself.
-            Err(Error::Api { code: ..500, .. }) => None,
-            found => Some(found?),
-        };
-        let owner = self
-            .of_owner(site.and_then(|site| site.tenant).as_deref())
-            .await;
         let removes = async || {
             let previews = self.client.site(host).await?.previews;
             Ok(!previews.is_empty() || host.contains(".preview.") || unpin && preview.is_none())
@@ -438,7 +443,10 @@ impl CommandContext {
                 None => self.client.remove_site(host).await,
             }
         };
-        owner.removing(Removal::Site, removes, removal).await
+        self.owner_of_site(host)
+            .await?
+            .removing(Removal::Site, removes, removal)
+            .await
     }
 
     /// Fails before the upload of a preview that the peer would refuse.
@@ -483,7 +491,10 @@ impl CommandContext {
                 };
                 let switch =
                     switch.inspect_ok(|site| eprintln!("versions kept: {}", site.versions));
-                self.removing(Removal::Keep, removes, switch).await?
+                self.owner_of_site(host)
+                    .await?
+                    .removing(Removal::Keep, removes, switch)
+                    .await?
             }
         };
         self.print_switch(&site)
