@@ -155,8 +155,9 @@ impl CommandContext {
         let request = Box::pin(request);
         async move {
             let undo = self.undo(reason);
-            Box::pin(undo.announce_if(removes)).await?;
+            Box::pin(undo.announce_if(&removes)).await?;
             let response = request.await?;
+            Box::pin(undo.announce_pending(removes)).await;
             undo.finish(None).await;
             Ok(response)
         }
@@ -196,6 +197,14 @@ impl Undo<'_> {
             self.print(&line, &ProgressBar::hidden())?;
         }
         Ok(())
+    }
+
+    /// Prints a missing undo after the request if `removes` finds versions that still wait for their end.
+    pub(super) async fn announce_pending(&self, removes: impl AsyncFn() -> Result<bool, Error>) {
+        if !self.is_announced.load(Relaxed) && matches!(removes().await, Ok(true)) {
+            // The request has succeeded.
+            let _ = self.announce(&ProgressBar::hidden()).await;
+        }
     }
 
     /// Returns the undo, or the reason why the command has none.

@@ -293,6 +293,8 @@ impl CommandContext {
             eprintln!("note: without a new version, the options can only add copies and metadata");
         }
         eprintln!("{}", describe_versions(&folder));
+        let removes = async || self.ends_version(&args.name, folder.retention).await;
+        Box::pin(undo.announce_pending(removes)).await;
         if before.is_some_and(|before| folder.versions < before.versions + u64::from(!unchanged)) {
             eprintln!("older versions went to the trash");
             undo.finish(None).await;
