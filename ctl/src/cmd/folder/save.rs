@@ -16,7 +16,7 @@ use ipfs_cluster_ctl::{
 use ipfs_cluster_protocol::{
     api::{
         add::{AddParams, CidProfile},
-        folder::{FolderInfo, VersionOptions},
+        folder::{FolderInfo, Retention, VersionOptions},
         pin::PinOptions,
     },
     site::target_root,
@@ -293,10 +293,12 @@ impl CommandContext {
             eprintln!("note: without a new version, the options can only add copies and metadata");
         }
         eprintln!("{}", describe_versions(&folder));
-        let removes = async || self.ends_version(&args.name, folder.retention).await;
-        Box::pin(undo.announce_pending(removes)).await;
         if before.is_some_and(|before| folder.versions < before.versions + u64::from(!unchanged)) {
             eprintln!("older versions went to the trash");
+        }
+        if folder.retention != Retention::default() {
+            let removes = async || self.ends_version(&args.name, folder.retention).await;
+            Box::pin(undo.announce_pending(removes)).await;
             undo.finish(None).await;
         }
         Ok(())
