@@ -2,13 +2,13 @@
 
 use std::{
     fs, io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Shutdown, SocketAddr},
     path::{Path, PathBuf},
     sync::LazyLock,
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockRef, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream, lookup_host};
 
 use crate::{
@@ -164,6 +164,13 @@ impl Listener for TcpServer {
     }
 }
 
+impl Drop for TcpServer {
+    /// Frees the port even if a child process has a copy of the socket, as it does until its `exec`.
+    fn drop(&mut self) {
+        let _ = SockRef::from(&self.socket).shutdown(Shutdown::Both);
+    }
+}
+
 struct UnixServer {
     socket: UnixListener,
     path: PathBuf,
@@ -232,6 +239,20 @@ mod tests {
         let again = Sockets.listen(Addr::Tcp("0.0.0.0".to_owned(), port)).await;
         let refused = again.err().map(|e| e.kind());
         assert_eq!(refused, Some(io::ErrorKind::AddrInUse));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn copy_of_closed_listener_stops_listening() {
+        let socket = bind("127.0.0.1", 0).await.unwrap();
+        let local_addr = to_addr(socket.local_addr().unwrap());
+        let copy = SockRef::from(&socket).try_clone().unwrap();
+        drop(TcpServer { socket, local_addr });
+        // A socket that listens would report `WouldBlock`.
+        assert_eq!(
+            copy.accept().unwrap_err().kind(),
+            io::ErrorKind::InvalidInput
+        );
     }
 
     #[tokio::test]
