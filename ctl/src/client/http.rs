@@ -178,7 +178,7 @@ impl Client {
         )
     }
 
-    /// Returns a client that adds parameters to the query of each pin, unpin, upload and deployment. Older peers ignore them.
+    /// Returns a client that adds parameters to the query of each pin, unpin and upload. Older peers ignore them.
     #[doc(hidden)]
     #[must_use]
     pub fn pinning_with(&self, parameters: &ipfs_cluster_protocol::api::query::Query) -> Self {

@@ -109,8 +109,7 @@ impl Client {
         keep: Option<NonZeroU64>,
         message: Option<&str>,
     ) -> Result<SiteInfo, Error> {
-        // Only a request with a query gets the parameters of the client.
-        if keep.is_none() && message.is_none() && !request.force {
+        if keep.is_none() && message.is_none() {
             return self.set_site(host, request).await;
         }
         self.check_site_options(host, keep, message).await?;

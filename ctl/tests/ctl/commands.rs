@@ -652,21 +652,6 @@ fn killed_unpin_has_an_undo() {
     assert!(printed.contains("trash restore --removal"), "{printed}");
 }
 
-#[test]
-fn forced_deployment_needs_its_upload() {
-    let directory = tempfile::tempdir().unwrap();
-    std::fs::write(directory.path().join("index.html"), "page").unwrap();
-    let added = format!(r#"{{"name":"site","cid":"{CID}","size":4}}"#);
-    let server = StubServer::start(vec![("POST /add", OK, added)]);
-    let path = directory.path().to_str().unwrap();
-    let run = server.run(&["site", "deploy", "--force", path, "a.test"]);
-    let switch = server.requests().pop().unwrap();
-    assert!(
-        switch.starts_with("POST /sites/a.test?") && switch.contains("needs-pin=true"),
-        "{switch}: {run:?}"
-    );
-}
-
 const PURGE: &str = "tenant rm --purge --yes a";
 
 fn with_trash_and_tenant(state: &str) -> StubServer {

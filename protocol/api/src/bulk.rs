@@ -192,7 +192,7 @@ pub struct BulkResult {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleted_versions: Vec<super::claim::OwnerInfo>,
-    /// With `dry-run=true`, the number of the changes that leave no row in the trash: unpins of one of several names, and of uploads.
+    /// With `dry-run=true`, the number of the changes that leave no row in the trash: unpins of one of several names.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "crate::json::is_zero")]
     pub without_trash: u64,

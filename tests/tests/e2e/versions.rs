@@ -252,13 +252,16 @@ fn forced_deployment_fails_after_the_unpin_of_its_upload() {
         let added: Value = added.unwrap().json().unwrap();
         let cid = added["cid"].as_str().unwrap();
         let (code, _, printed) = peer.ctl(&["pin", "rm", cid]);
-        assert_eq!((code, printed.as_str()), (0, ""));
+        assert!(code == 0 && printed.contains("trash restore"), "{printed}");
         let body = json!({"target": cid, "force": true}).to_string();
-        for below in ["", "/previews/a"] {
-            let path = format!("/sites/{HOST}{below}?needs-pin=true");
+        for below in ["?keep=1", "/previews/a"] {
+            let path = format!("/sites/{HOST}{below}");
             let response = http::send(port, "POST", &path, "", body.as_bytes()).await;
             assert_eq!(response.unwrap().status, 409, "{path}");
         }
         assert_eq!(history(peer), "1*");
+        ctl(peer, &["trash", "restore", cid]);
+        assert!(ctl(peer, &["pin", "ls", cid]).contains("Exp: ∞"));
+        ctl(peer, &["site", "set", "--force", HOST, cid]);
     });
 }

@@ -20,7 +20,6 @@ use ipfs_cluster_protocol::{
         add::AddParams,
         copies::CopiesGoal,
         pin::PinOptions,
-        query::Query,
         site::{
             PREVIEW_LIFETIME, SetSiteRequest, SiteInfo, VERSION_PAGE_MAX, VersionInfo, parse_host,
             parse_preview_lifetime, parse_preview_name, split_name,
@@ -387,10 +386,8 @@ impl CommandContext {
         display.bar.finish_and_clear();
         eprintln!("uploaded {} as {root}", format_size(tree.bytes));
         let (target, force) = (format!("/ipfs/{root}"), args.switch.force);
-        // An unpin may have given the upload up.
-        let uploader = self.pinning_with(&Query::parse(if force { "needs-pin=true" } else { "" }));
         let Some(name) = &args.preview else {
-            return uploader.switch_site(&host, target, &args.switch).await;
+            return self.switch_site(&host, target, &args.switch).await;
         };
         if !force {
             self.wait_for_content(root, args.switch.timeout()?).await?;
@@ -403,7 +400,7 @@ impl CommandContext {
             let mut previews = self.client.site(&host).await?.previews.into_iter();
             Ok(previews.any(|old| old.name == *name && old.target != request.target))
         };
-        let set = uploader.client.set_preview(&host, name, &request, lifetime);
+        let set = self.client.set_preview(&host, name, &request, lifetime);
         let owner = self.owner_of_site(&host).await?;
         let preview = owner.removing(Removal::Keep, removes, set).await?;
         eprintln!(

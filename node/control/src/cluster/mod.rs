@@ -130,13 +130,12 @@ pub(crate) struct CoreParts {
 #[derive(Debug, Clone)]
 pub struct Cluster(Arc<Inner>, Option<Arc<Limits>>, Sender);
 
-/// User and options of the writes through a handle.
+/// User and options of the removals through a handle.
 #[derive(Debug, Clone, Default)]
 struct Sender {
     user: Option<Arc<str>>,
     removal: Option<ipfs_cluster_protocol::trash::RemovalId>,
     scope: UnpinScope,
-    needs_pin: bool,
 }
 
 #[derive(Debug)]

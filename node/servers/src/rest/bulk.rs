@@ -180,7 +180,6 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
             let versions = cluster.unpinned_versions(cid).await?;
             let versions = versions.iter().map(Into::into);
             result.deleted_versions.extend(versions);
-            result.without_trash += u64::from(cluster.gives_up_uploads(cid).await?);
         }
         let unknown_name = details
             .unknown_names

@@ -71,9 +71,9 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use self::parameters::{
-    ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DEPLOYMENT, DETAILS, DIFF,
-    DRAIN, EDITED_NAME, EVENTS, FOLDER, KEEP_RULES, LINK, LIST, LOCAL, NAMES, ONLY_NAME, ORDER,
-    PAGE, PAUSE, PIN, PREVIEW, READ, READY, RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL,
+    ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DIFF, DRAIN,
+    EDITED_NAME, EVENTS, FOLDER, KEEP_RULES, LINK, LIST, LOCAL, NAMES, ONLY_NAME, ORDER, PAGE,
+    PAUSE, PIN, PREVIEW, READ, READY, RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL,
     SITE_VERSION, STATUS, TENANT_REMOVAL, TRASH, TRASH_CHANGE, TRASH_LIST, UNPINNED_NAME, UPLOAD,
     VERIFY, VERSIONS,
 };
@@ -150,7 +150,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     GET "/sites/{host}" Read, tenants, sites => ok(&Sites::of(&r.cluster).get(r.path_parameter()).await?);
         "site", "Return a website with its health and its previews", json::<SiteInfo>(), errors(&[400, 404, 500]);
     POST "/sites/{host}" Pin, tenants, sites => sites::set(r).await;
-        "siteSet", "Create a website or change its content", parameters(&[SITE_VERSION, DEPLOYMENT]),
+        "siteSet", "Create a website or change its content", parameters(&[SITE_VERSION]),
         body::<SetSiteRequest>(), json::<SiteInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
     DELETE "/sites/{host}" Admin, tenants => sites::remove(r).await;
         "siteRemove", "Remove a website",
@@ -162,7 +162,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         "siteRollback", "Serve another version of a website",
         parameters(&[ROLLBACK]), json::<SiteInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
     POST "/sites/{host}/previews/{name}" Pin, tenants, sites => sites::set_preview(r).await;
-        "previewSet", "Serve content as a preview of a website", parameters(&[PREVIEW, DEPLOYMENT]),
+        "previewSet", "Serve content as a preview of a website", parameters(&[PREVIEW]),
         body::<SetSiteRequest>(), json::<PreviewInfo>(), errors(&[400, 404, 409, 410, 500, 503]);
     DELETE "/sites/{host}/previews/{name}" Pin, tenants, sites => sites::remove_preview(r).await;
         "previewRemove", "Remove a preview with its content", errors(&[400, 404, 409, 500, 503]);

@@ -192,9 +192,6 @@ parameters! {
         "cid-prefix", Text, "First characters of the CIDs. Requires limit. The list has the order of the CIDs.";
     }
 
-    DEPLOYMENT {
-        "needs-pin", Boolean, "Refuse a target without a pin despite `force`, such as an upload after its unpin. Default: false.";
-    }
     SITE_VERSION {
         "keep", Integer, "Number of the versions that stay, including the new one. Default: all.";
         "message", Text, "Message of the new version, at most 1024 bytes.";

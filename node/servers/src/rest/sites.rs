@@ -35,18 +35,13 @@ fn flag(request: &ApiRequest, key: &'static str) -> Result<bool, ApiError> {
         .map_err(ApiError::bad_request)
 }
 
-fn for_deployment(request: &ApiRequest) -> Result<Sites, ApiError> {
-    let cluster = request.cluster.clone();
-    Ok(Sites::of(&cluster.needing_pin(flag(request, "needs-pin")?)))
-}
-
 pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
     ok(&Sites::of(&request.cluster).list().await?)
 }
 
 pub(super) async fn set(mut request: ApiRequest) -> Result<Response, ApiError> {
     let body: SetSiteRequest = request.read_json().await?;
-    let (sites, keep) = (for_deployment(&request)?, number(&request, "keep")?);
+    let (sites, keep) = (Sites::of(&request.cluster), number(&request, "keep")?);
     let message = request.query.get("message").to_owned();
     check_message(&message).map_err(ApiError::bad_request)?;
     let change = sites.check(request.path_parameter(), &body).await?;
@@ -134,7 +129,7 @@ pub(super) async fn set_preview(mut request: ApiRequest) -> Result<Response, Api
         .next()
         .map_or(Ok(PREVIEW_LIFETIME), parse_preview_lifetime);
     let (sites, lifetime) = (
-        for_deployment(&request)?,
+        Sites::of(&request.cluster),
         lifetime.map_err(ApiError::bad_request)?,
     );
     let preview = sites

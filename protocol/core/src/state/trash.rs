@@ -34,6 +34,9 @@ use crate::{
     },
 };
 
+/// Number of the rows of a CID that [`has_row`] examines.
+const SEARCHED_ROWS_MAX: usize = 256;
+
 fn tenant_key(table: u8, tenant: Option<&str>) -> Vec<u8> {
     [
         &[table][..],
@@ -155,6 +158,17 @@ impl Scan {
         };
         found.iter().map(load).collect()
     }
+}
+
+/// Returns whether the trash of the operator or of a tenant has the claim of a matching owner on a CID.
+pub(crate) fn has_row(
+    read: &dyn StateRead,
+    tenant: Option<&str>,
+    cid: &Cid,
+    matches: impl Fn(&Owner) -> bool,
+) -> Result<bool, StoreError> {
+    let rows = Scan::of_cid(tenant, cid).page(read, SEARCHED_ROWS_MAX)?;
+    Ok(rows.iter().any(|row| matches(&row.claim.owner)))
 }
 
 /// Returns the size of the trash of the operator or of a tenant.
@@ -335,7 +349,13 @@ impl CommandContext<'_> {
         pin: &LiveRow,
         owner: &Owner,
     ) -> Result<(), StoreError> {
-        if self.removal().is_none() || owner.is_temporary() || matches!(owner, Owner::Files(..)) {
+        let leaves_row = self.removal().is_some_and(|reason| match owner {
+            // The upload may have been acknowledged.
+            Owner::Deployment(_) => reason == Removal::Unpin,
+            Owner::Files(..) => false,
+            _ => !owner.is_temporary(),
+        });
+        if !leaves_row {
             return Ok(());
         }
         let (own, requests) = match owner {
@@ -352,6 +372,9 @@ impl CommandContext<'_> {
                     (pin.spec.pin_type, pin.spec.related_cid, pin.spec.shard_size);
                 if spec.mode == pin.spec.mode {
                     spec.size = pin.spec.size;
+                }
+                if owner.is_temporary() {
+                    spec.expire_at = None;
                 }
                 self.add_row(claim, self.holders(pin))?;
             }

@@ -52,18 +52,6 @@ impl Cluster {
         self
     }
 
-    /// Returns a handle whose deployments fail without a pin, also forced ones.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn needing_pin(mut self, needs_pin: bool) -> Self {
-        self.2.needs_pin = needs_pin;
-        self
-    }
-
-    pub(crate) fn needs_pin(&self) -> bool {
-        self.2.needs_pin
-    }
-
     /// Returns a handle whose unpins only remove a name, unless it is empty. A pin ends with its last name.
     #[doc(hidden)]
     #[must_use]
@@ -141,15 +129,6 @@ impl Cluster {
             query::unpinned_versions(state, tenant.as_deref(), &cid, &scope)
         })
         .await
-    }
-
-    /// Returns whether an unpin would only give up uploads in the local state.
-    #[doc(hidden)]
-    pub async fn gives_up_uploads(&self, cid: Cid) -> Result<bool, ClusterError> {
-        let tenant = self.tenant().map(str::to_owned);
-        let read =
-            self.read_state(move |state| query::given_up_uploads(state, tenant.as_deref(), &cid));
-        Ok(!read.await?.is_empty())
     }
 
     /// Pins `to` with the options of `from`, and unpins `from` when `to` has its copies. While a

@@ -320,8 +320,7 @@ impl Sites {
             deployment.message.clone_from(&change.message);
         }
         deployment.preview.clone_from(&change.preview);
-        deployment.keep = change.keep.map(u64::from);
-        deployment.needs_pin = !change.force || self.0.needs_pin();
+        (deployment.keep, deployment.needs_pin) = (change.keep.map(u64::from), !change.force);
         self.0.change_owner(ClaimCommand::Deploy(deployment)).await
     }
 

@@ -10,6 +10,7 @@ use super::{
 use crate::{
     claim::{Claim, Deployment, Owner},
     command::{LEVEL_VERSIONS, Rejection},
+    id::Cid,
     limits::{TENANT_VERSIONS_MAX, TOKEN_NAME_BYTES_MAX, VERSIONS_PER_SITE_MAX},
     name::Name,
     pin::{PinMode, PinSpec},
@@ -23,7 +24,7 @@ use crate::{
         apply::CommandError,
         pin_commands::CommandContext,
         query, rows,
-        trash::Unfinished,
+        trash::{Unfinished, has_row},
         tx::{StoreError, Table},
     },
 };
@@ -62,15 +63,41 @@ impl CommandContext<'_> {
         Ok(self.site(host)?.ok_or_else(unknown)?)
     }
 
+    /// Returns the CID at the start of a target if it has no recursive pin.
+    fn unpinned_root(&self, target: &str) -> Result<Option<Cid>, StoreError> {
+        let Some(root) = target_root(target) else {
+            return Ok(None);
+        };
+        let pin = self.live_row(&root)?;
+        let is_unpinned = pin.is_none_or(|(_, row)| row.spec.mode != PinMode::Recursive);
+        Ok(is_unpinned.then_some(root))
+    }
+
     /// Fails if a target starts with a CID that has no recursive pin.
     pub(super) fn require_pin(&self, target: &str) -> Result<(), CommandError> {
-        if let Some(root) = target_root(target)
-            && self
-                .live_row(&root)?
-                .is_none_or(|(_, row)| row.spec.mode != PinMode::Recursive)
-        {
+        if self.unpinned_root(target)?.is_some() {
             let text = format!("cannot serve {target}: the content is not pinned");
             return Err(Rejection::RecordConflict(text).into());
+        }
+        Ok(())
+    }
+
+    /// A forced deployment needs no pin, unless an unpin has given up the upload on which its sender relies.
+    fn check_content(&self, deployment: &Deployment) -> Result<(), CommandError> {
+        let target = &deployment.target;
+        if deployment.needs_pin {
+            return self.require_pin(target);
+        }
+        let is_upload =
+            |owner: &Owner| matches!(owner, Owner::Deployment(site) if site == deployment.site());
+        if deployment.number.is_none()
+            && let Some(root) = self.unpinned_root(target)?
+            && has_row(self.tx, deployment.tenant.as_deref(), &root, is_upload)?
+        {
+            return Err(Rejection::RecordConflict(format!(
+                "cannot serve {target}: an unpin has given up its upload; upload it again, or run \"trash restore {root}\""
+            ))
+            .into());
         }
         Ok(())
     }
@@ -80,9 +107,7 @@ impl CommandContext<'_> {
         check_sizes(host, Some(target))?;
         check_folder(deployment)?;
         check_message(&deployment.message).map_err(Rejection::LimitExceeded)?;
-        if deployment.needs_pin {
-            self.require_pin(target)?;
-        }
+        self.check_content(deployment)?;
         let old = self.site(host)?;
         match deployment.folder {
             Some(_) => Changes::check_room::<Folder>(self.tx, usize::from(old.is_none()))?,

@@ -53,8 +53,7 @@ pub use tenants::{
     tenant_requests, tenant_requests_page, tenant_unpin_refusal, tenant_usage,
 };
 pub use unpins::{
-    UnpinPlan, given_up_uploads, plan_unpin, planned_refusal, unpin_plan, unpinned_names,
-    unpinned_versions,
+    UnpinPlan, plan_unpin, planned_refusal, unpin_plan, unpinned_names, unpinned_versions,
 };
 
 pub(crate) use records::sites_and_folders;

@@ -21,7 +21,7 @@ use crate::{
         StateHeader,
         claims::store,
         rows,
-        trash::Scan,
+        trash::has_row,
         tx::{StateRead, StoreError, Table},
     },
     tenant::{Lease, Tenant, Usage},
@@ -31,8 +31,6 @@ use crate::{
 const FETCHED_ORIGINS_MAX: usize = 8;
 /// Maximum number of versions that one unpin ends.
 const ENDED_VERSIONS_MAX: usize = 1024;
-/// Number of the rows of a CID in the trash among which an unpin looks for its earlier attempt.
-const SEARCHED_ROWS_MAX: usize = 256;
 
 /// Returns the tenant with a name.
 pub fn tenant(read: &dyn StateRead, name: &str) -> Result<Option<Tenant>, StoreError> {
@@ -438,10 +436,9 @@ pub(crate) fn unpin_refusal(
 
 /// Returns whether the trash of a tenant has its pin of a CID.
 fn was_unpinned(read: &dyn StateRead, tenant: &str, cid: &Cid) -> Result<bool, StoreError> {
-    let rows = Scan::of_cid(Some(tenant), cid).page(read, SEARCHED_ROWS_MAX)?;
-    Ok(rows
-        .iter()
-        .any(|row| matches!(row.claim.owner, Owner::Tenant(..))))
+    has_row(read, Some(tenant), cid, |owner| {
+        matches!(owner, Owner::Tenant(..))
+    })
 }
 
 /// Returns the former versions, or the uploads of versions, that an unpin by a tenant ends. It ends none if the tenant

@@ -44,8 +44,7 @@ pub(super) fn version_ends_with_unpin(
 
 /// Returns the uploads of deployments that an unpin by their owner gives up: all, if nothing else keeps the pin. A tenant
 /// sees only its own claims. The uploads of a tree stay, because `ipfs add --pin=false` has acknowledged them.
-#[doc(hidden)]
-pub fn given_up_uploads(
+pub(super) fn given_up_uploads(
     read: &dyn StateRead,
     tenant: Option<&str>,
     cid: &Cid,

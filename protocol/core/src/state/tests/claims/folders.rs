@@ -359,6 +359,22 @@ fn unpin_gives_up_uploads_if_nothing_else_keeps_their_pin() {
     assert_eq!(bytes(state), 0);
     state.apply_ok(unpin(1));
     assert_eq!(owners(state, 1), []);
+    for (tenant, count) in [(None, 3), (Some("a"), 2)] {
+        let ends = Vec::from_iter(
+            rows(state, tenant)
+                .iter()
+                .map(|row| row.claim.spec.expire_at),
+        );
+        assert_eq!(ends, vec![None; count]);
+    }
+    let forced = |host: &str| {
+        Command::Claim(ClaimCommand::Deploy(Deployment::new(
+            host.to_owned(),
+            target(1),
+        )))
+    };
+    state.rejected(forced("a.test"));
+    state.apply_ok(forced("b.test"));
 
     for key in [&tree_key(None), "/photos"] {
         state.apply_ok(of_operator(key));
