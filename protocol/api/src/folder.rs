@@ -7,11 +7,16 @@ pub use ipfs_cluster_core::records::folder::{Retention, VersionOptions};
 use ipfs_cluster_core::{
     records::folder::{check_message, label},
     site::Site,
+    time::Timestamp,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{query::Query, site::VersionInfo, time::parse_go_duration};
+use crate::{
+    query::Query,
+    site::VersionInfo,
+    time::{Time, parse_go_duration},
+};
 
 /// Name whose content has versions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -27,18 +32,22 @@ pub struct FolderInfo {
     pub versions: u64,
     /// Versions that the folder keeps.
     pub retention: Retention,
+    /// Time from which the age of the oldest version counts. Absent if that is the newest one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_replaced_at: Option<Time>,
 }
 
 impl FolderInfo {
     #[doc(hidden)]
     #[must_use]
-    pub fn new(folder: Site, newest: VersionInfo) -> Self {
+    pub fn new(folder: Site, newest: VersionInfo, oldest_replaced_at: Option<Timestamp>) -> Self {
         Self {
             name: label(&folder.host).to_owned(),
             tenant: folder.tenant,
             newest,
             versions: folder.history.count,
             retention: folder.history.retention,
+            oldest_replaced_at: oldest_replaced_at.map(Time::from),
         }
     }
 }

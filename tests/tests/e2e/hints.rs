@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ipfs_cluster_tests::{Cluster, Peer, Setup, random_cid, tenants::start_with_login, wait_until};
 
-use crate::{id, owners::run, run_test};
+use crate::{get, id, owners::run, run_test, sites::directory};
 
 /// Time limit for the detection of stopped peers.
 const DETECTION: Duration = Duration::from_secs(60);
@@ -178,5 +178,30 @@ fn token_of_one_site_learns_only_real_removals() {
                 "{printed}"
             );
         }
+    });
+}
+
+#[test]
+fn age_of_the_oldest_version_counts_from_its_replacement() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let mut times = Vec::new();
+        for text in ["1", "2", "3"] {
+            let files = directory(&[("a", text)]);
+            run(
+                peer,
+                0,
+                &format!("folder save {} photos", files.path().display()),
+            );
+            let folder = get(peer, "/folders/photos").await;
+            assert_eq!(folder["oldest_replaced_at"].is_null(), text == "1");
+            times.push(folder["newest"]["deployed_at"].clone());
+        }
+        run(peer, 0, "folder rm photos@2");
+        assert_eq!(
+            get(peer, "/folders/photos").await["oldest_replaced_at"],
+            times[1]
+        );
     });
 }

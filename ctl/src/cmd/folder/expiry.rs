@@ -3,17 +3,16 @@
 use indicatif::ProgressBar;
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::{
-        folder::{FolderInfo, Retention},
-        site::VERSION_PAGE_MAX,
-    },
+    api::folder::{FolderInfo, Retention},
     id::Cid,
     site::target_root,
     time::Timestamp,
     trash::Removal,
 };
 
-use crate::cmd::{CommandContext, clock, site::all_versions, undo::Undo};
+use crate::cmd::{CommandContext, clock, undo::Undo};
+
+const NEVER: Timestamp = Timestamp(u64::MAX);
 
 impl CommandContext {
     /// Returns whether a retention ends a version of a folder at once.
@@ -24,46 +23,24 @@ impl CommandContext {
     ) -> Result<bool, Error> {
         Ok(match self.client.folder(name).await? {
             Some(folder) if retention.is_exceeded_by(folder.versions) => {
-                is_due(self.end_of_oldest(&folder, retention).await?)
+                is_due(self.end_of_oldest(&folder, retention).await)
             }
             _ => false,
         })
     }
 
-    /// Returns the earliest time at which the age of the oldest version no longer keeps it.
-    async fn end_of_oldest(
-        &self,
-        folder: &FolderInfo,
-        retention: Retention,
-    ) -> Result<Option<Timestamp>, Error> {
-        let Some(seconds) = retention.seconds else {
-            return Ok(Some(Timestamp::default()));
-        };
-        self.read_clock().await;
-        // The oldest version and its direct successor have lower numbers.
-        let limit = folder
-            .newest
-            .number
-            .saturating_sub(folder.versions)
-            .saturating_add(3);
-        let page = |before: u64| {
-            self.client
-                .folder_history(&folder.name, before.min(limit), VERSION_PAGE_MAX)
-        };
-        let replaced_at = match &all_versions(page).await?[..] {
-            [.., next, oldest] if next.number.abs_diff(oldest.number) == 1 => next.deployed_at,
-            [.., oldest] if !oldest.live => oldest.deployed_at,
-            _ => return Ok(None),
-        };
-        let replaced_at = replaced_at.timestamp().unwrap_or_default();
-        Ok(Some(
-            replaced_at.plus_ms(seconds.get().saturating_mul(1000)),
-        ))
+    /// Returns the time from which its age no longer keeps the oldest version.
+    async fn end_of_oldest(&self, folder: &FolderInfo, retention: Retention) -> Timestamp {
+        if retention.seconds.is_some() {
+            self.read_clock().await;
+        }
+        let replaced_at = folder.oldest_replaced_at.and_then(|at| at.timestamp());
+        retention.end_after(replaced_at.unwrap_or(NEVER))
     }
 }
 
-fn is_due(end: Option<Timestamp>) -> bool {
-    end.is_some_and(|end| end <= clock::latest())
+fn is_due(end: Timestamp) -> bool {
+    end <= clock::latest()
 }
 
 /// Undo for the versions that a save can end.
@@ -71,7 +48,7 @@ pub(super) struct Expiry<'a> {
     pub(super) undo: Undo<'a>,
     line: String,
     /// Time from which a new version ends the oldest one.
-    end: Option<Timestamp>,
+    end: Timestamp,
     /// Root with which the save ends no version.
     unchanged: Option<Cid>,
     keeps_retention: bool,
@@ -86,7 +63,7 @@ impl<'a> Expiry<'a> {
         let mut expiry = Self {
             undo: context.undo(Removal::Keep),
             line: String::new(),
-            end: None,
+            end: NEVER,
             unchanged: None,
             keeps_retention: true,
         };
@@ -95,7 +72,7 @@ impl<'a> Expiry<'a> {
             && retention.is_exceeded_by(folder.versions + 1)
         {
             expiry.line = expiry.undo.line().await?;
-            expiry.end = context.end_of_oldest(folder, retention).await?;
+            expiry.end = context.end_of_oldest(folder, retention).await;
             expiry.keeps_retention = retention == folder.retention;
             // A restore or an incomplete version can have left a surplus.
             expiry.unchanged = target_root(&folder.newest.target)

@@ -40,16 +40,8 @@ impl Folders<'_> {
 
     async fn find(&self, name: &str) -> Result<Site, RequestError> {
         let key = self.key(name)?;
-        let unknown = || {
-            Reason::new(
-                format!("folder {name} does not exist"),
-                "list the folders: `ipfs-cluster-ctl folder ls`",
-            )
-        };
-        self.0
-            .read_state(move |state| query::site(state, &key))
-            .await?
-            .ok_or_else(|| RequestError::NotFound(unknown()))
+        let found = self.0.read_state(move |state| query::site(state, &key));
+        found.await?.ok_or_else(|| unknown(name))
     }
 
     /// Describes the folders. The operator also sees those of the tenants.
@@ -59,13 +51,8 @@ impl Folders<'_> {
             .read_state(move |state| {
                 let mut listed = Vec::new();
                 for Folder(folder) in query::records(state)? {
-                    if (!cluster.is_limited() || folder.tenant.as_deref() == cluster.tenant())
-                        && let Some(newest) =
-                            query::version(state, &folder.host, folder.history.live)?
-                    {
-                        let newest =
-                            versions::describe(&cluster, state, newest, folder.history.live)?;
-                        listed.push(FolderInfo::new(folder, newest));
+                    if !cluster.is_limited() || folder.tenant.as_deref() == cluster.tenant() {
+                        listed.extend(describe(&cluster, state, folder)?);
                     }
                 }
                 Ok(listed)
@@ -105,10 +92,11 @@ impl Folders<'_> {
     }
 
     pub async fn get(&self, name: &str) -> Result<FolderInfo, RequestError> {
-        Ok(FolderInfo::new(
-            self.find(name).await?,
-            self.version(name, "latest").await?,
-        ))
+        let (key, cluster) = (self.key(name)?, self.0.clone());
+        let found = self.0.read_state(move |state| {
+            query::site(state, &key)?.map_or(Ok(None), |folder| describe(&cluster, state, folder))
+        });
+        found.await?.ok_or_else(|| unknown(name))
     }
 
     /// Returns up to `limit` versions with numbers below `before`, the newest first.
@@ -232,6 +220,30 @@ impl Folders<'_> {
             .change_owner(ClaimCommand::EndVersion(key, number))
             .await
     }
+}
+
+fn unknown(name: &str) -> RequestError {
+    RequestError::NotFound(Reason::new(
+        format!("folder {name} does not exist"),
+        "list the folders: `ipfs-cluster-ctl folder ls`",
+    ))
+}
+
+fn describe(
+    cluster: &Cluster,
+    state: &dyn StateRead,
+    folder: Site,
+) -> Result<Option<FolderInfo>, StoreError> {
+    let Some(newest) = query::version(state, &folder.host, folder.history.live)? else {
+        return Ok(None);
+    };
+    let newest = versions::describe(cluster, state, newest, folder.history.live)?;
+    let oldest = query::replaced_versions(state, &folder, 1)?.pop();
+    Ok(Some(FolderInfo::new(
+        folder,
+        newest,
+        oldest.map(|(_, at)| at),
+    )))
 }
 
 /// Returns the version that was the newest one at a time, if it still exists.

@@ -47,6 +47,15 @@ impl Retention {
     pub fn is_exceeded_by(self, versions: u64) -> bool {
         self != Self::default() && versions > self.count.map_or(1, u64::from)
     }
+
+    /// Returns the time from which its age no longer keeps a version.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn end_after(self, replaced_at: Timestamp) -> Timestamp {
+        self.seconds.map_or_else(Timestamp::default, |seconds| {
+            replaced_at.plus_ms(seconds.get().saturating_mul(1000))
+        })
+    }
 }
 
 /// Versions that one cluster has saved in a row. The first version starts a branch, and so does the next one after a restore

@@ -129,7 +129,7 @@ impl CommandContext<'_> {
         folder: &Site,
         limit: usize,
     ) -> Result<Vec<(Version, Timestamp)>, StoreError> {
-        let (history, seconds) = (&folder.history, folder.history.retention.seconds);
+        let history = &folder.history;
         let counts = (0..=history.count).rev().take(limit);
         let excess = counts
             .take_while(|count| history.retention.is_exceeded_by(*count))
@@ -137,22 +137,10 @@ impl CommandContext<'_> {
         if excess == 0 {
             return Ok(Vec::new());
         }
-        let oldest = query::oldest_versions(self.tx, &folder.host, excess + 2)?.into_iter();
-        let mut oldest = oldest
-            .filter(|version| version.number != history.live)
-            .peekable();
-        let with_end = || {
-            let version = oldest.next()?;
-            // The newest version of a backup has no such time.
-            let replaced_at = version
-                .replaced_at
-                .or_else(|| Some(oldest.peek()?.deployed_at))
-                .unwrap_or(folder.updated_at);
-            let end =
-                seconds.map(|seconds| replaced_at.plus_ms(seconds.get().saturating_mul(1000)));
-            Some((version, end.unwrap_or_default()))
-        };
-        Ok(std::iter::from_fn(with_end).take(excess).collect())
+        let oldest = query::replaced_versions(self.tx, folder, excess)?.into_iter();
+        Ok(Vec::from_iter(oldest.map(|(version, at)| {
+            (version, history.retention.end_after(at))
+        })))
     }
 
     /// Returns the number of the newest version whose time has ended.

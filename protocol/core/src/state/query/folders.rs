@@ -1,6 +1,6 @@
-//! Compares the versions of a backup with the history of a folder.
+//! Queries for the history of a folder, and its comparison with the versions of a backup.
 
-use super::version;
+use super::{oldest_versions, version};
 use crate::{
     command::{LEVEL_VERSIONS, Rejection},
     records::{
@@ -13,8 +13,31 @@ use crate::{
         tx::{StateRead, StoreError},
     },
     tenant::command_of,
+    time::Timestamp,
     tree::is_tree,
 };
+
+/// Returns up to `limit` of the oldest versions apart from the newest one, each with the time from which its age counts.
+pub fn replaced_versions(
+    read: &dyn StateRead,
+    folder: &Site,
+    limit: usize,
+) -> Result<Vec<(Version, Timestamp)>, StoreError> {
+    let mut oldest = oldest_versions(read, &folder.host, limit.saturating_add(2))?
+        .into_iter()
+        .filter(|version| version.number != folder.history.live)
+        .peekable();
+    let with_time = || {
+        let version = oldest.next()?;
+        // The newest version of a backup has no such time.
+        let replaced_at = version
+            .replaced_at
+            .or_else(|| Some(oldest.peek()?.deployed_at))
+            .unwrap_or(folder.updated_at);
+        Some((version, replaced_at))
+    };
+    Ok(std::iter::from_fn(with_time).take(limit).collect())
+}
 
 /// Relation of a saved version to the present history of its folder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

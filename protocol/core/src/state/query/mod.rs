@@ -59,7 +59,7 @@ pub use unpins::{
 pub(crate) use records::sites_and_folders;
 #[doc(hidden)]
 pub use {
-    folders::{restored_history, version_conflict},
+    folders::{replaced_versions, restored_history, version_conflict},
     records::site,
     shares::{families, newest_named, share},
     tenants::{add_tenant_names, leases},
