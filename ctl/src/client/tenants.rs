@@ -23,6 +23,12 @@ impl Client {
         self.get_object(Method::GET, "/tenant").await
     }
 
+    /// Like [`Self::tenant`], with the uploads that are no version yet.
+    #[doc(hidden)]
+    pub async fn tenant_with_uploads(&self) -> Result<TenantInfo, Error> {
+        self.get_object(Method::GET, "/tenant?uploads=true").await
+    }
+
     /// Lists the peers. A tenant gets none, because it must not see them.
     pub async fn visible_peers(&self) -> Result<Vec<PeerInfo>, Error> {
         match self.peers().await {

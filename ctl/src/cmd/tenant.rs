@@ -25,7 +25,7 @@ use crate::{
     args::help,
     exit::{CommandError, ExitReason},
     output::{
-        Text,
+        Text, format_time,
         table::{Align, Table, printable},
     },
 };
@@ -170,16 +170,26 @@ impl CommandContext {
             }
             Some(TenantArgs::Ls) => self.print(self.client.tenants().await.map(TenantTable))?,
             Some(TenantArgs::Show { name }) => {
-                let client = self
-                    .client
-                    .acting_as(name.as_deref().or(self.tenant.as_deref()));
-                self.print(client.tenant().await)?;
+                self.show_tenant(name.as_deref().or(self.tenant.as_deref()))
+                    .await?;
             }
             Some(TenantArgs::Rm { name, purge, yes }) => {
                 self.remove_tenant(&name, purge, yes).await?;
             }
         }
         Ok(ExitReason::Success)
+    }
+
+    async fn show_tenant(&self, name: Option<&str>) -> Result<(), CommandError> {
+        let tenant = self.client.acting_as(name).tenant_with_uploads().await?;
+        self.encoding.print(&tenant)?;
+        if !tenant.uploads.is_empty() {
+            let unpin = self.of_owner(name).await.caller.command("pin rm CID");
+            eprintln!(
+                "note: an upload counts for the quotas until it ends; give a failed one up with `{unpin}`"
+            );
+        }
+        Ok(())
     }
 
     /// Warns of quotas that the trash of a tenant exceeds, and asks on a terminal.
@@ -400,8 +410,16 @@ impl Text for TenantInfo {
             ),
             ("tokens", self.tokens.to_string()),
         ];
+        let uploads = self.uploads.iter().map(|upload| {
+            let end = format_time(upload.expire_at.whole_seconds());
+            (
+                "upload",
+                format!("{} {} (until {end} UTC)", upload.cid, upload.name),
+            )
+        });
+        let rows = rows.into_iter().chain(uploads);
         rows.map(|(name, value)| format!("{name:<9}{}\n", printable(&value)))
-            .concat()
+            .collect()
     }
 }
 

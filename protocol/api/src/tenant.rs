@@ -2,6 +2,8 @@
 
 pub use ipfs_cluster_core::tenant::{TenantSettings, TenantState, Usage};
 use ipfs_cluster_core::{
+    claim::Claim,
+    id::Cid,
     limited_token::LimitedToken,
     name::Name,
     records::{folder::Folder, share::Share},
@@ -13,7 +15,7 @@ use ipfs_cluster_core::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{backup::SavedRecord, export::ExportedPin, site::parse_host};
+use crate::{backup::SavedRecord, export::ExportedPin, site::parse_host, time::Time};
 
 /// Header with which an administrator acts as a tenant.
 pub const TENANT_HEADER: &str = "x-cluster-tenant";
@@ -51,6 +53,33 @@ pub struct TenantInfo {
     /// Warnings for the operator after a change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Up to 100 uploads that count for the quotas, but are no version yet. Only `GET /tenant?uploads=true` contains them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[doc(hidden)]
+    pub uploads: Vec<TenantUpload>,
+}
+
+/// Upload for a website or a folder.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct TenantUpload {
+    /// CID of the content.
+    pub cid: Cid,
+    /// Name of the pin.
+    pub name: String,
+    /// Time at which the upload ends unless it becomes a version.
+    pub expire_at: Time,
+}
+
+impl From<Claim> for TenantUpload {
+    fn from(Claim { spec, .. }: Claim) -> Self {
+        Self {
+            cid: spec.cid,
+            name: spec.name,
+            expire_at: spec.expire_at.unwrap_or_default().into(),
+        }
+    }
 }
 
 impl TenantInfo {
@@ -71,6 +100,7 @@ impl TenantInfo {
             scope: None,
             gateway: None,
             warnings: Vec::new(),
+            uploads: Vec::new(),
         }
     }
 }

@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, random_cid, tenants::start_with_login, wait_until};
+use ipfs_cluster_tests::{
+    Cluster, Peer, Setup, http, random_cid, tenants::start_with_login, wait_until,
+};
+use serde_json::Value;
 
 use crate::{get, id, owners::run, run_test, sites::directory};
 
@@ -203,5 +206,35 @@ fn age_of_the_oldest_version_counts_from_its_replacement() {
             get(peer, "/folders/photos").await["oldest_replaced_at"],
             times[1]
         );
+    });
+}
+
+#[test]
+fn tenant_finds_its_upload_that_is_no_version() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        run(peer, 0, "tenant create acme --domain a.test");
+        run(peer, 0, "tenant create other");
+        let files = directory(&[("a", "1")]);
+        run(
+            peer,
+            0,
+            &format!(
+                "--tenant acme folder save {} photos",
+                files.path().display()
+            ),
+        );
+        let (path, tenant) = ("/add?deploy=a.test", "x-cluster-tenant: acme\r\n");
+        let added = http::upload_with(peer.rest_port(), path, tenant, b"page").await;
+        let added: Value = added.unwrap().json().unwrap();
+        let cid = added["cid"].as_str().unwrap();
+        let shown = run(peer, 0, "tenant show acme");
+        assert_eq!(shown.matches("\nupload ").count(), 1, "{shown}");
+        assert!(shown.contains(cid), "{shown}");
+        assert!(shown.contains("--tenant acme pin rm CID`"), "{shown}");
+        assert!(!run(peer, 0, "tenant show other").contains("upload"));
+        run(peer, 0, &format!("--tenant acme pin rm {cid}"));
+        assert!(!run(peer, 0, "tenant show acme").contains("upload"));
     });
 }

@@ -74,8 +74,8 @@ use self::parameters::{
     ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DIFF, DRAIN,
     EDITED_NAME, EVENTS, FOLDER, KEEP_RULES, LINK, LIST, LOCAL, NAMES, ONLY_NAME, ORDER, PAGE,
     PAUSE, PIN, PREVIEW, READ, READY, RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL,
-    SITE_VERSION, STATUS, TENANT_REMOVAL, TRASH, TRASH_CHANGE, TRASH_LIST, UNPINNED_NAME, UPLOAD,
-    VERIFY, VERSIONS,
+    SITE_VERSION, STATUS, TENANT_REMOVAL, TENANT_UPLOADS, TRASH, TRASH_CHANGE, TRASH_LIST,
+    UNPINNED_NAME, UPLOAD, VERIFY, VERSIONS,
 };
 use super::{
     add, console,
@@ -132,7 +132,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         parameters(&[TENANT_REMOVAL]), errors(&[400, 404, 409, 500, 503]);
     GET "/tenant" Read, tenants => tenants::own(r).await;
         "tenant", "Return the quotas and the usage of the caller's tenant",
-        json::<TenantInfo>(), errors(&[404, 500, 503]);
+        parameters(&[TENANT_UPLOADS]), json::<TenantInfo>(), errors(&[400, 404, 500, 503]);
     POST "/sites/{host}/tokens" Admin, tenants => tokens::create(r).await;
         "siteTokenCreate", "Create a token that only deploys to one website",
         body::<CreateTokenRequest>(), json::<CreatedToken>(), errors(&[400, 409, 500, 503]);

@@ -209,6 +209,9 @@ parameters! {
         "from", Text, "First version. Default: the one before the second.";
         "to", Text, "Second version. Default: the newest one.";
     }
+    TENANT_UPLOADS {
+        "uploads", Boolean, "List the uploads that are no version of a website or a folder yet. Default: false.";
+    }
     SITE_REMOVAL {
         "unpin", Boolean, "Unpin the versions that nothing else needs. Default: false.";
     }

@@ -19,6 +19,13 @@ pub(super) async fn own(request: ApiRequest) -> Result<Response, ApiError> {
     };
     let mut info = request.cluster.tenant_info(tenant).await?;
     info.scope = Some(request.scope);
+    if request
+        .query
+        .bool("uploads", false)
+        .map_err(ApiError::bad_request)?
+    {
+        info.uploads = request.cluster.tenant_uploads(tenant).await?;
+    }
     ok(&info)
 }
 

@@ -273,6 +273,11 @@ pub(crate) fn request_index_key(tenant: &str, id: PinRequestId) -> Vec<u8> {
     [&tenant_prefix(tenant)[..], &[0], &rows::request_key(id)].concat()
 }
 
+/// Returns the start of the index keys of the claims of a tenant that are no requests.
+pub(crate) fn others_prefix(tenant: &str) -> Vec<u8> {
+    [tenant_prefix(tenant), vec![1]].concat()
+}
+
 /// Returns the lowest key above all keys with a prefix. No prefix consists of the byte 0xff only.
 pub(crate) fn above(prefix: &[u8]) -> Vec<u8> {
     let mut key = prefix.to_vec();
@@ -311,7 +316,7 @@ pub(crate) fn index_keys(seq: PinSeq, claim: &Claim) -> Vec<Vec<u8>> {
         keys.push([payer_prefix(seq, tenant), owner_key(owner)].concat());
         keys.push(match owner {
             Owner::Tenant(_, id) => request_index_key(tenant, *id),
-            _ => [tenant_prefix(tenant), vec![1], claim_key(seq, owner)].concat(),
+            _ => [others_prefix(tenant), claim_key(seq, owner)].concat(),
         });
     }
     if !matches!(owner, Owner::Request(_) | Owner::Tenant(..)) {

@@ -62,7 +62,7 @@ pub use {
     folders::{replaced_versions, restored_history, version_conflict},
     records::site,
     shares::{families, newest_named, share},
-    tenants::{add_tenant_names, leases},
+    tenants::{add_tenant_names, leases, tenant_uploads},
     trees::{changing_trees, other_roots, paid_for_link, passing_roots, tree_root},
 };
 

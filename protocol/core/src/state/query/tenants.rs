@@ -10,6 +10,7 @@ use crate::{
     claim::{Claim, Owner},
     command::{LEVEL_VERSIONS, Rejection},
     id::{Cid, PinSeq},
+    limits::PAGE_MAX,
     other_names::UnpinScope,
     pin::{Pin, PinMode},
     records::{
@@ -25,6 +26,7 @@ use crate::{
         tx::{StateRead, StoreError, Table},
     },
     tenant::{Lease, Tenant, Usage},
+    tree::tree_key,
 };
 
 /// Maximum number of origins of tenants that a fetch uses.
@@ -66,6 +68,30 @@ pub fn leases(read: &dyn StateRead) -> Result<Vec<Lease>, StoreError> {
         .iter()
         .map(|(key, value)| rows::decode(Table::Usage, key, value))
         .collect()
+}
+
+/// Returns up to `limit` uploads of a tenant that have not become the version of a website or a folder.
+pub fn tenant_uploads(
+    read: &dyn StateRead,
+    tenant: &str,
+    limit: usize,
+) -> Result<Vec<Claim>, StoreError> {
+    let of_tree = store::owner_key(&Owner::Deployment(tree_key(Some(tenant))));
+    let mut from = store::others_prefix(tenant);
+    let (below, mut uploads) = (store::above(&from), Vec::new());
+    while uploads.len() < limit {
+        let page = read.range(Table::ClaimIndex, &from, Some(&below), PAGE_MAX)?;
+        let Some((last, _)) = page.last() else { break };
+        from = [last, &[0][..]].concat();
+        for row @ (_, claim_key) in &page {
+            let owner = claim_key.get(size_of::<PinSeq>()..).unwrap_or_default();
+            if owner.first() == Some(&store::kind::DEPLOYMENT) && owner != of_tree {
+                uploads.push(store::of_index_row(read, row)?);
+            }
+        }
+    }
+    uploads.truncate(limit);
+    Ok(uploads)
 }
 
 /// Request of a tenant, with the pin that it shares with other owners.
@@ -519,11 +545,7 @@ pub fn tenant_keeper(
         Owner::Tenant(..) => !scope.ends(claim),
         _ => !ended.contains(claim),
     };
-    let claims = store::with_prefix(
-        read,
-        &store::payer_prefix(seq, tenant),
-        crate::limits::PAGE_MAX,
-    )?;
+    let claims = store::with_prefix(read, &store::payer_prefix(seq, tenant), PAGE_MAX)?;
     // The tenant's own pin comes first, as that of the operator does.
     let staying = claims.into_iter().filter(stays);
     let keeper = staying.min_by_key(|claim| !matches!(claim.owner, Owner::Tenant(..)));
