@@ -118,10 +118,10 @@ impl CommandContext {
         Ok(info.is_some_and(|info| info.enabled))
     }
 
-    /// Lets the peer apply all acknowledged writes. Returns `false` without a quorum. The token of one site cannot ask.
-    pub(super) async fn catch_up(&self) -> bool {
-        let latest = tokio::time::timeout(CATCH_UP_MAX, self.client.latest_trash_info());
-        matches!(latest.await, Ok(Ok(_) | Err(Error::Api { code: 403, .. })))
+    /// Lets the peer apply all acknowledged writes. Fails without a quorum, and for a login that cannot read the trash.
+    pub(super) async fn catch_up(&self) -> Result<(), Error> {
+        let latest = tokio::time::timeout(CATCH_UP_MAX, self.client.latest_trash_info()).await;
+        latest.map_err(|_| Error::Timeout(CATCH_UP_MAX))?.map(drop)
     }
 
     pub(super) fn undo(&self, reason: Removal) -> Undo<'_> {
@@ -155,7 +155,7 @@ impl CommandContext {
         let request = Box::pin(request);
         async move {
             let undo = self.undo(reason);
-            Box::pin(undo.announce_if(&removes)).await?;
+            Box::pin(undo.announce_if(&removes, &ProgressBar::hidden())).await?;
             let response = request.await?;
             Box::pin(undo.announce_pending(removes)).await;
             undo.finish(None).await;
@@ -179,10 +179,15 @@ impl Undo<'_> {
     }
 
     /// Prints the undo, unless `removes` finds nothing for the trash in the latest state. Status 404 counts as nothing.
+    /// A login that cannot read the trash always gets its ID, because it would not notice a wrong forecast.
     pub(super) async fn announce_if(
         &self,
         removes: impl AsyncFn() -> Result<bool, Error>,
+        bar: &ProgressBar,
     ) -> Result<(), CommandError> {
+        if self.is_announced.load(Relaxed) {
+            return require_printed();
+        }
         let may_remove = async || match removes().await {
             Ok(removes) => removes,
             Err(error) => error.status() != 404 || error.is_unsupported(),
@@ -191,10 +196,10 @@ impl Undo<'_> {
         // An older peer cannot catch up.
         if self.is_unpin && line == NO_TRASH_WARNING
             || may_remove().await
-            || !self.context.catch_up().await
+            || self.context.catch_up().await.is_err()
             || may_remove().await
         {
-            self.print(&line, &ProgressBar::hidden())?;
+            self.print(&line, bar)?;
         }
         Ok(())
     }
@@ -221,7 +226,7 @@ impl Undo<'_> {
             }
             Ok(false) => NO_TRASH_WARNING.to_owned(),
             Err(Error::Api { code: 403, .. }) => format!(
-                "note: this login cannot use the trash; the owner finds removed content with `ipfs-cluster-ctl trash ls --removal {id}`"
+                "note: this login cannot use the trash; if the command removes content, the owner finds it with `ipfs-cluster-ctl trash ls --removal {id}`"
             ),
             Err(error) => return Err(error),
         })

@@ -675,21 +675,20 @@ fn repeated_purge_has_no_second_undo() {
 
 #[test]
 fn removals_wait_for_their_undo() {
+    let is_read =
+        |request: &String| request.starts_with("GET ") || request.contains("dry-run=true");
     let (single, several) = (format!("pin rm {CID}"), format!("pin rm {CID} {OTHER}"));
     for line in [&single, &several, "folder rm a", "site rm a.test", PURGE] {
         let server = with_trash_and_tenant("active");
         assert_eq!(server.run_in_shell(&format!("{line} 2>/dev/full")).code, 1);
         let requests = server.requests();
-        assert!(
-            requests.iter().all(|line| line.starts_with("GET ")),
-            "{requests:?}"
-        );
+        assert!(requests.iter().all(is_read), "{requests:?}");
         let run = server.run_in_shell(line);
         let first = run.err.lines().next().unwrap();
         let (_, id) = first.split_once("trash restore --removal ").expect(first);
         let header = format!("x-cluster-removal: {id}");
         let mut heads = server.heads().into_iter();
-        let removal = heads.find(|head| !head.starts_with("GET ")).unwrap();
+        let removal = heads.find(|head| !is_read(head)).unwrap();
         assert!(removal.contains(&header), "{line}: {removal}");
     }
 }

@@ -126,6 +126,7 @@ fn only_removals_print_an_undo() {
             "site rm --unpin a.test",
             &format!("pin rm {}", version.trim()),
             &format!("pin rm {}", random_cid()),
+            &format!("pin rm {} {}", version.trim(), random_cid()),
         ] {
             check(2, refused, 0);
         }
@@ -152,6 +153,7 @@ fn only_removals_print_an_undo() {
             write(text);
             check(0, &deploy, 1);
         }
+        check(2, "site rm a.test --preview other", 0);
         check(0, "site rm a.test --preview p", 1);
         check(0, "site rm a.test", 0);
         write("3");
@@ -166,15 +168,15 @@ fn only_removals_print_an_undo() {
 }
 
 #[test]
-fn token_of_one_site_learns_only_real_removals() {
+fn token_of_one_site_learns_the_id_of_each_possible_removal() {
     run_test(async {
         let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
         let token = operator.token(peer, "ci --scope pin --site a.test");
         std::fs::create_dir(peer.dir.join("site")).unwrap();
-        for (page, removes) in [("1", false), ("1", false), ("2", true)] {
-            std::fs::write(peer.dir.join("site/index.html"), page).unwrap();
-            let (code, printed) = token.run(peer, "site deploy --keep 1 site a.test");
+        std::fs::write(peer.dir.join("site/index.html"), "1").unwrap();
+        for (flags, removes) in [("", false), (" --keep 1", true)] {
+            let (code, printed) = token.run(peer, &format!("site deploy site a.test{flags}"));
             assert_eq!(
                 (code, printed.contains("--removal")),
                 (0, removes),

@@ -351,7 +351,8 @@ impl CommandContext {
             return Ok(sent);
         }
         if job.removes() {
-            undo.announce(bar).await?;
+            let removes = async || Ok(fills_trash(&self.plan_unpins(body.clone()).await?));
+            Box::pin(undo.announce_if(removes, bar)).await?;
         }
         match request.await {
             Ok(result) => sent.result = result,

@@ -28,7 +28,7 @@ use ipfs_cluster_protocol::{
     id::Cid,
     limits::VERSIONS_PER_SITE_MAX,
     records::folder::check_message,
-    site::target_root,
+    site::{Preview, target_root},
     trash::Removal,
     units::format_size,
 };
@@ -431,7 +431,10 @@ impl CommandContext {
     ) -> Result<(), CommandError> {
         let removes = async || {
             let previews = self.client.site(host).await?.previews;
-            Ok(!previews.is_empty() || host.contains(".preview.") || unpin && preview.is_none())
+            Ok(match preview {
+                Some(name) => previews.iter().any(|preview| preview.name == name),
+                None => unpin || !previews.is_empty() || Preview::may_have_host(host),
+            })
         };
         let removal = async {
             match preview {

@@ -66,6 +66,8 @@ pub struct Preview {
 }
 
 impl Preview {
+    const SEPARATOR: &str = ".preview.";
+
     /// Describes a preview.
     #[must_use]
     pub fn new(name: String, of: String, until: Timestamp) -> Self {
@@ -76,7 +78,14 @@ impl Preview {
     /// such as `www`, and lets one wildcard cover all previews.
     #[must_use]
     pub fn host(&self) -> String {
-        format!("{}.preview.{}", self.name, self.of)
+        [&self.name, Self::SEPARATOR, &self.of].concat()
+    }
+
+    /// Returns whether a host has the form of [`Self::host`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_have_host(host: &str) -> bool {
+        host.contains(Self::SEPARATOR)
     }
 }
 
