@@ -201,6 +201,7 @@ impl CommandContext {
                     "Followers keep their content. A new catalog {name} gets the same address, unless \
                      you delete its key with `key rm`."
                 );
+                self.encoding.print_removed(&name)?;
             }
         }
         Ok(ExitReason::Success)

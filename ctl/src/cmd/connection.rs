@@ -192,7 +192,9 @@ pub(super) async fn run(
         ConnectionArgs::Rm => {
             return match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
-                _ => Ok(ExitReason::Success),
+                _ => encoding
+                    .print_removed(&path.to_string_lossy())
+                    .map(|()| ExitReason::Success),
             };
         }
     };

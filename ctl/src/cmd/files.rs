@@ -52,6 +52,7 @@ impl CommandContext {
         let (path, _) = self.content_path(&content).await?;
         eprintln!("waiting until the holders of the files have {path}");
         let placed = self.client.place_files(&path, replaces).await?;
+        self.encoding.print_line(&placed)?;
         if warn_of_changes(&placed) {
             return Ok(ExitReason::ProblemFound);
         }

@@ -179,7 +179,10 @@ impl CommandContext {
                 self.print_name(&kept)?;
             }
             Some(NameArgs::Ls) => self.print(client.names().await.map(NameTable))?,
-            Some(NameArgs::Rm { name }) => client.remove_name(&name_argument(&name)).await?,
+            Some(NameArgs::Rm { name }) => {
+                client.remove_name(&name_argument(&name)).await?;
+                self.encoding.print_removed(&name)?;
+            }
         }
         Ok(ExitReason::Success)
     }
@@ -220,6 +223,7 @@ impl CommandContext {
                         .with_hint("name a new file with --output")
                 })?;
                 eprintln!("private key written to {}", path.display());
+                self.encoding.print_written(&path)?;
             }
             Some(KeyArgs::Ls) => {
                 let mut keys = client.names().await?;

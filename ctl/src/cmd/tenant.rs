@@ -175,6 +175,7 @@ impl CommandContext {
             }
             Some(TenantArgs::Rm { name, purge, yes }) => {
                 self.remove_tenant(&name, purge, yes).await?;
+                self.encoding.print_removed(&name)?;
             }
         }
         Ok(ExitReason::Success)

@@ -111,6 +111,7 @@ impl CommandContext {
                         "note: tokens that this token has created stay valid; after a leak, check `ipfs-cluster-ctl token ls`, also with --tenant"
                     );
                 }
+                self.encoding.print_removed(&name)?;
             }
         }
         Ok(ExitReason::Success)

@@ -258,6 +258,12 @@ fn terminal_gets_tables_and_json_has_one_form() {
             assert!(texts.iter().all(|part| text.contains(part)), "{text}");
         }
         run(peer, 0, "key gen blog");
+        run(peer, 0, "tenant create acme");
+        run(peer, 0, "site set a.test /ipns/b.test");
+        for (command, name) in [("tenant rm acme", "acme"), ("site rm a.test", "a.test")] {
+            let args = Vec::from_iter(command.split(' ').chain(["--json"]));
+            assert_eq!(peer.ctl(&args).1, format!("{{\"removed\":\"{name}\"}}\n"));
+        }
         for (command, lines) in [
             ("pin ls", 1),
             ("peers ls", 2),

@@ -191,7 +191,10 @@ impl CommandContext {
             }
             Ok(())
         };
-        self.removing(Removal::Folder, removes, removal).await
+        self.removing(Removal::Folder, removes, removal).await?;
+        let version = number.map(|number| format!("@{number}"));
+        self.encoding
+            .print_removed(&format!("{name}{}", version.unwrap_or_default()))
     }
 
     /// Returns the IPFS path of a CID, a link, or `NAME@VERSION/PATH`. For a whole folder, also returns its name.

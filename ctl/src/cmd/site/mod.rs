@@ -327,6 +327,7 @@ impl CommandContext {
                     eprintln!("the site is removed; {content}");
                     self.warn_of_aliases(&host).await;
                 }
+                self.encoding.print_removed(&preview.unwrap_or(host))?;
             }
         }
         Ok(ExitReason::Success)
