@@ -6,7 +6,10 @@ use ipfs_cluster_core::{
     id::Cid,
     limited_token::LimitedToken,
     name::Name,
-    records::{folder::Folder, share::Share},
+    records::{
+        folder::{Folder, label},
+        share::Share,
+    },
     site::Site,
     tenant::Tenant,
     token::TokenScope,
@@ -15,7 +18,9 @@ use ipfs_cluster_core::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{backup::SavedRecord, export::ExportedPin, site::parse_host, time::Time};
+use crate::{
+    backup::SavedRecord, claim::OwnerInfo, export::ExportedPin, site::parse_host, time::Time,
+};
 
 /// Header with which an administrator acts as a tenant.
 pub const TENANT_HEADER: &str = "x-cluster-tenant";
@@ -66,17 +71,17 @@ pub struct TenantInfo {
 pub struct TenantUpload {
     /// CID of the content.
     pub cid: Cid,
-    /// Name of the pin.
+    /// Host of the website, or name of the folder.
     pub name: String,
     /// Time at which the upload ends unless it becomes a version.
     pub expire_at: Time,
 }
 
 impl From<Claim> for TenantUpload {
-    fn from(Claim { spec, .. }: Claim) -> Self {
+    fn from(Claim { owner, spec, .. }: Claim) -> Self {
         Self {
             cid: spec.cid,
-            name: spec.name,
+            name: label(&OwnerInfo::from(&owner).id).to_owned(),
             expire_at: spec.expire_at.unwrap_or_default().into(),
         }
     }

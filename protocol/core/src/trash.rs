@@ -194,7 +194,7 @@ pub struct TrashRow {
     /// Sender and time of the removal.
     #[serde(rename = "r")]
     pub remover: Remover,
-    /// Bytes that a later version has too, and that do not count for the size of the trash.
+    /// Bytes that another version has too, and that do not count for the size of the trash.
     #[serde(rename = "s", default, skip_serializing_if = "Option::is_none")]
     pub(crate) shared: Option<NonZeroU64>,
 }
@@ -209,7 +209,7 @@ impl TrashRow {
         }
     }
 
-    /// Returns whether a later pin shared bytes with this one. For a tenant, the sizes in its links are then right.
+    /// Returns whether another pin shared bytes with this one. For a tenant, the sizes in its links are then right.
     #[must_use]
     pub fn was_shared(&self) -> bool {
         self.shared.is_some()

@@ -233,7 +233,7 @@ fn tenant_finds_its_upload_that_is_no_version() {
         let cid = added["cid"].as_str().unwrap();
         let shown = run(peer, 0, "tenant show acme");
         assert_eq!(shown.matches("\nupload ").count(), 1, "{shown}");
-        assert!(shown.contains(cid), "{shown}");
+        assert!(shown.contains(&format!("{cid} a.test")), "{shown}");
         assert!(shown.contains("--tenant acme pin rm CID`"), "{shown}");
         assert!(!run(peer, 0, "tenant show other").contains("upload"));
         run(peer, 0, &format!("--tenant acme pin rm {cid}"));

@@ -23,6 +23,7 @@ const OWNER = {
 /** @param {Owner} owner */
 function ownerText({ kind, id = '', version, tenant }) {
   if (kind === 'tenant') return `Tenant ${tenant}`;
+  if (kind === 'deployment' && id.includes('/')) return 'Upload of a folder';
   return `${OWNER[kind] ?? kind} ${['list', 'site', 'deployment'].includes(kind) ? id : short(id)}${version ? `, version ${version}` : ''}`;
 }
 

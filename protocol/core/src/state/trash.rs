@@ -27,6 +27,7 @@ use crate::{
     id::{Cid, MemberNo, PinSeq},
     limits::TOKEN_NAME_BYTES_MAX,
     other_names::UnpinScope,
+    records::folder::label,
     time::Timestamp,
     trash::{
         Disposal, Disposals, ROWS_MAX, ROWS_PER_COMMAND, Removal, RemovalId, Remover, RowId,
@@ -373,8 +374,11 @@ impl CommandContext<'_> {
                 if spec.mode == pin.spec.mode {
                     spec.size = pin.spec.size;
                 }
-                if owner.is_temporary() {
-                    spec.expire_at = None;
+                if let Owner::Deployment(host) = owner {
+                    (spec.name, spec.expire_at) = (label(host).to_owned(), None);
+                    if spec.check_restored_limits().is_err() {
+                        spec.name.clear();
+                    }
                 }
                 self.add_row(claim, self.holders(pin))?;
             }
@@ -404,10 +408,7 @@ impl CommandContext<'_> {
         }
         let row = TrashRow {
             id: RowId(self.rev, removing.rows),
-            shared: self
-                .bytes_in_successor(claim.tenant().unwrap_or_default(), &claim.spec.cid)?
-                .try_into()
-                .ok(),
+            shared: self.shared_bytes(&claim)?.try_into().ok(),
             tenant,
             claim,
             holders,

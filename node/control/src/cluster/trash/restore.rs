@@ -211,7 +211,7 @@ impl Restore {
         later: Option<Cid>,
     ) -> Result<(), ClusterError> {
         let host = match &row.claim.owner {
-            Owner::Version(host, _) => Some(host.as_str()),
+            Owner::Version(host, _) | Owner::Deployment(host) => Some(host.as_str()),
             _ => None,
         };
         let holders = self.members.holders(&row);

@@ -4,6 +4,7 @@
 //! the size of its distinct blocks.
 
 use crate::{
+    claim::Claim,
     id::Cid,
     records::{
         Changes, Record,
@@ -89,11 +90,15 @@ impl CommandContext<'_> {
         Ok(place)
     }
 
-    /// Returns the bytes of a pin that its last successor has too.
-    pub(crate) fn bytes_in_successor(&self, payer: &str, cid: &Cid) -> Result<u64, StoreError> {
-        let Some(row) = query::share(self.tx, payer, cid)? else {
+    /// Returns the bytes of a claim that its last successor has too. For an upload, that is its base.
+    pub(crate) fn shared_bytes(&self, claim: &Claim) -> Result<u64, StoreError> {
+        let payer = claim.tenant().unwrap_or_default();
+        let Some(row) = query::share(self.tx, payer, &claim.spec.cid)? else {
             return Ok(0);
         };
+        if claim.owner.is_temporary() && row.base.is_some() {
+            return Ok(row.size.saturating_sub(row.added));
+        }
         let next = row
             .successors
             .last()

@@ -382,6 +382,25 @@ fn unpin_gives_up_uploads_if_nothing_else_keeps_their_pin() {
     }
 }
 
+#[test]
+fn given_up_upload_takes_only_its_new_bytes_of_the_trash() {
+    let state = &mut with_quota(40);
+    state.apply_ok(Command::RaiseFeatureLevel {
+        level: LEVEL_VERSIONS,
+    });
+    state.apply_ok(request("a", sized(9, 30), None, None));
+    state.apply_ok(release("a", 9));
+    versions_after(state, save(1, false), 1);
+    state.apply_ok(upload(2, 30, (1, 1), Some(KEY)));
+    state.apply_ok(release("a", 2));
+    let rows = rows(state, Some("a"));
+    let found = Vec::from_iter(
+        rows.iter()
+            .map(|row| (&*row.claim.spec.name, row.counted_bytes())),
+    );
+    assert_eq!(found, [("", 30), ("photos", 1)]);
+}
+
 /// Folder and its versions.
 type Backup = (Site, Vec<Version>);
 
