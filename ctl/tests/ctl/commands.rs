@@ -652,6 +652,25 @@ fn killed_unpin_has_an_undo() {
     assert!(printed.contains("trash restore --removal"), "{printed}");
 }
 
+#[test]
+fn forced_deployment_fails_if_its_upload_has_ended() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("index.html"), "page").unwrap();
+    let added = format!(r#"{{"name":"site","cid":"{CID}","size":4}}"#);
+    let site = format!(
+        r#"{{"host":"a.test","target":"/ipfs/{CID}","previous":null,"updated_at":"2026-11-22T13:57:18Z","unpinned":true,"url":null}}"#
+    );
+    let missing = r#"{"code":404,"message":"pin is not part of the pinset"}"#.to_owned();
+    let server = StubServer::start(vec![
+        ("POST /add", OK, added),
+        ("POST /sites/a.test", OK, site),
+        ("GET /allocations", "404 Not Found", missing),
+    ]);
+    let path = directory.path().to_str().unwrap();
+    let run = server.run(&["site", "deploy", "--force", path, "a.test"]);
+    assert!(run.code == 1 && run.err.contains("has no pin"), "{run:?}");
+}
+
 const PURGE: &str = "tenant rm --purge --yes a";
 
 fn with_trash_and_tenant(state: &str) -> StubServer {

@@ -386,10 +386,42 @@ impl CommandContext {
             .root;
         display.bar.finish_and_clear();
         eprintln!("uploaded {} as {root}", format_size(tree.bytes));
+        match &args.preview {
+            Some(name) => self.switch_preview(&host, name, root, args).await?,
+            None => {
+                self.switch_site(&host, format!("/ipfs/{root}"), &args.switch)
+                    .await?
+            }
+        }
+        match args.switch.force {
+            true => self.confirm_pin(root).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Fails if a forced switch has not taken the upload over. The refusal of the same content ends the upload, too.
+    async fn confirm_pin(&self, root: Cid) -> Result<(), CommandError> {
+        match self
+            .client
+            .allocation_with(root, Consistency::Linearizable)
+            .await
+        {
+            Err(Error::Api { code: 404, .. }) => {
+                let cause = "the upload has ended before the switch, so the content has no pin";
+                Err(CommandError::local("deploying", cause).with_hint("repeat the command"))
+            }
+            pin => Ok(pin.map(drop)?),
+        }
+    }
+
+    async fn switch_preview(
+        &self,
+        host: &str,
+        name: &str,
+        root: Cid,
+        args: &DeployArgs,
+    ) -> Result<(), CommandError> {
         let (target, force) = (format!("/ipfs/{root}"), args.switch.force);
-        let Some(name) = &args.preview else {
-            return self.switch_site(&host, target, &args.switch).await;
-        };
         if !force {
             self.wait_for_content(root, args.switch.timeout()?).await?;
         }
@@ -398,11 +430,11 @@ impl CommandContext {
             args.expire_in.unwrap_or(PREVIEW_LIFETIME),
         );
         let removes = async || {
-            let mut previews = self.client.site(&host).await?.previews.into_iter();
-            Ok(previews.any(|old| old.name == *name && old.target != request.target))
+            let mut previews = self.client.site(host).await?.previews.into_iter();
+            Ok(previews.any(|old| old.name == name && old.target != request.target))
         };
-        let set = self.client.set_preview(&host, name, &request, lifetime);
-        let owner = self.owner_of_site(&host).await?;
+        let set = self.client.set_preview(host, name, &request, lifetime);
+        let owner = self.owner_of_site(host).await?;
         let preview = owner.removing(Removal::Keep, removes, set).await?;
         eprintln!(
             "the preview ends at {}; {host} is unchanged",
