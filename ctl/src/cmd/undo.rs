@@ -10,11 +10,12 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures::TryStreamExt;
 use indicatif::ProgressBar;
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::{bulk::BulkResult, query::Query, time::Time},
+    api::{query::Query, time::Time},
     id::Cid,
     time::{Timestamp, millis},
     trash::{Removal, RemovalId},
@@ -144,6 +145,12 @@ impl CommandContext {
         owner
     }
 
+    /// Returns whether the unpins in some lines would leave a row in the trash.
+    pub(super) async fn fills_trash(&self, lines: &Bytes) -> Result<bool, Error> {
+        let plan = self.plan_unpins(lines.clone()).await?;
+        Ok(plan.applied > plan.without_trash)
+    }
+
     /// Awaits a request that can move pins to the trash, after [`Undo::announce_if`].
     pub(super) fn removing<T>(
         &self,
@@ -162,11 +169,6 @@ impl CommandContext {
             Ok(response)
         }
     }
-}
-
-/// Returns whether unpins with this result of their dry run leave a row in the trash.
-pub(super) fn fills_trash(plan: &BulkResult) -> bool {
-    plan.applied > plan.without_trash
 }
 
 impl Undo<'_> {

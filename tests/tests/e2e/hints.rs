@@ -99,11 +99,8 @@ fn only_removals_print_an_undo() {
         std::fs::create_dir(&directory).unwrap();
         let write = |text| std::fs::write(directory.join("index.html"), text).unwrap();
         let check = |code, command: &str, undos| {
-            let printed = run(
-                peer,
-                code,
-                &command.replace("DIR", directory.to_str().unwrap()),
-            );
+            let command = command.replace("DIR", directory.to_str().unwrap());
+            let printed = run(peer, code, &command);
             assert_eq!(
                 printed.matches("trash restore").count(),
                 undos,

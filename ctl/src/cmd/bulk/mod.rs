@@ -41,7 +41,7 @@ use super::{
     list::{Columns, Unread},
     removed_names::NameUndo,
     tenant::{remove_factors, select_line},
-    undo::{Undo, fills_trash},
+    undo::Undo,
 };
 use crate::{
     exit::{CommandError, ExitReason},
@@ -340,19 +340,14 @@ impl CommandContext {
         }
         let body = Bytes::from(body);
         let request = self.send_lines(body.clone(), job, mode);
+        if job.removes() {
+            Box::pin(undo.announce_if(async || self.fills_trash(&body).await, bar)).await?;
+        }
         if job.removes() && has_names(&body) {
-            let plan = self.plan_unpins(body).await?;
-            if fills_trash(&plan) {
-                undo.announce(bar).await?;
-            }
-            names.announce(&plan)?;
+            names.announce(&self.plan_unpins(body).await?)?;
             sent.result = request.await?;
             names.add(sent.result.kept.iter().flat_map(|line| &line.removed_names));
             return Ok(sent);
-        }
-        if job.removes() {
-            let removes = async || Ok(fills_trash(&self.plan_unpins(body.clone()).await?));
-            Box::pin(undo.announce_if(removes, bar)).await?;
         }
         match request.await {
             Ok(result) => sent.result = result,

@@ -197,7 +197,9 @@ pub(super) async fn change_pins(mut request: ApiRequest) -> Result<Response, Api
     }
     failures.lines.sort_by_key(|failed| failed.line);
     result.failed = failures.lines;
-    log_result(&request, &result);
+    if !bulk.dry_run {
+        log_result(&request, &result);
+    }
     Ok(with_position(ok(&result)?, outcome.commit))
 }
 
