@@ -23,7 +23,7 @@ impl Client {
         self.get_object(Method::GET, "/tenant").await
     }
 
-    /// Like [`Self::tenant`], with the uploads that are no version yet.
+    /// Like [`Self::tenant`], with the uploads that have not become a version.
     #[doc(hidden)]
     pub async fn tenant_with_uploads(&self) -> Result<TenantInfo, Error> {
         self.get_object(Method::GET, "/tenant?uploads=true").await

@@ -58,7 +58,7 @@ pub struct TenantInfo {
     /// Warnings for the operator after a change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// Up to 100 uploads that count for the quotas, but are no version yet. Only `GET /tenant?uploads=true` contains them.
+    /// Up to 100 uploads that count for the quotas, but have not become a version. Only `GET /tenant?uploads=true` contains them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[doc(hidden)]
     pub uploads: Vec<TenantUpload>,

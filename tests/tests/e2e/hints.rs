@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ipfs_cluster_tests::{
-    Cluster, Peer, Setup, http, random_cid, tenants::start_with_login, wait_until,
+    Cluster, Peer, Setup, http, random_bytes, random_cid, tenants::start_with_login, wait_until,
 };
 use serde_json::Value;
 
@@ -209,31 +209,33 @@ fn age_of_the_oldest_version_counts_from_its_replacement() {
 }
 
 #[test]
-fn tenant_finds_its_upload_that_is_no_version() {
+fn tenant_lists_unpins_and_restores_its_upload() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
         run(peer, 0, "tenant create acme --domain a.test");
         run(peer, 0, "tenant create other");
-        let files = directory(&[("a", "1")]);
-        run(
-            peer,
-            0,
-            &format!(
-                "--tenant acme folder save {} photos",
-                files.path().display()
-            ),
-        );
-        let (path, tenant) = ("/add?deploy=a.test", "x-cluster-tenant: acme\r\n");
-        let added = http::upload_with(peer.rest_port(), path, tenant, b"page").await;
-        let added: Value = added.unwrap().json().unwrap();
-        let cid = added["cid"].as_str().unwrap();
+        let mut bytes = random_bytes(3_000_000);
+        let add = async |query: &str, bytes: &[u8]| {
+            let (path, tenant) = (format!("/add?{query}"), "x-cluster-tenant: acme\r\n");
+            let added = http::upload_with(peer.rest_port(), &path, tenant, bytes).await;
+            let added: Value = added.unwrap().json().unwrap();
+            added["cid"].as_str().unwrap().to_owned()
+        };
+        let live = add("deploy=a.test", &bytes).await;
+        run(peer, 0, &format!("--tenant acme site set -f a.test {live}"));
+        bytes[0] ^= 1;
+        let cid = add("deploy=a.test", &bytes).await;
+        add("name=a.test", b"other").await;
+        run(peer, 0, "tenant set acme --max-size 5MB");
         let shown = run(peer, 0, "tenant show acme");
         assert_eq!(shown.matches("\nupload ").count(), 1, "{shown}");
         assert!(shown.contains(&format!("{cid} a.test")), "{shown}");
         assert!(shown.contains("--tenant acme pin rm CID`"), "{shown}");
         assert!(!run(peer, 0, "tenant show other").contains("upload"));
         run(peer, 0, &format!("--tenant acme pin rm {cid}"));
-        assert!(!run(peer, 0, "tenant show acme").contains("upload"));
+        assert!(!run(peer, 0, "tenant show acme").contains("\nupload"));
+        run(peer, 0, &format!("--tenant acme trash restore {cid}"));
+        assert!(run(peer, 0, "--tenant acme pin ls -q").contains(&cid));
     });
 }

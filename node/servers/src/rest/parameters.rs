@@ -210,7 +210,7 @@ parameters! {
         "to", Text, "Second version. Default: the newest one.";
     }
     TENANT_UPLOADS {
-        "uploads", Boolean, "List the uploads that are no version of a website or a folder yet. Default: false.";
+        "uploads", Boolean, "List the uploads that have not become the version of a website or a folder. Default: false.";
     }
     SITE_REMOVAL {
         "unpin", Boolean, "Unpin the versions that nothing else needs. Default: false.";

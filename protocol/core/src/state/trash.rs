@@ -27,7 +27,6 @@ use crate::{
     id::{Cid, MemberNo, PinSeq},
     limits::TOKEN_NAME_BYTES_MAX,
     other_names::UnpinScope,
-    records::folder::label,
     time::Timestamp,
     trash::{
         Disposal, Disposals, ROWS_MAX, ROWS_PER_COMMAND, Removal, RemovalId, Remover, RowId,
@@ -375,10 +374,7 @@ impl CommandContext<'_> {
                     spec.size = pin.spec.size;
                 }
                 if let Owner::Deployment(host) = owner {
-                    (spec.name, spec.expire_at) = (label(host).to_owned(), None);
-                    if spec.check_restored_limits().is_err() {
-                        spec.name.clear();
-                    }
+                    spec.outlast_upload(host);
                 }
                 self.add_row(claim, self.holders(pin))?;
             }

@@ -5,7 +5,7 @@ use std::{cmp::Reverse, time::Duration};
 use futures::{FutureExt, future::join_all};
 use ipfs_cluster_protocol::{
     api::upload::{UploadEnd, UploadStart},
-    claim::Owner,
+    claim::{Claim, Owner},
     command::LEVEL_FOLDERS,
     id::{Cid, PeerId},
     pin::{Pin, PinMode, PinSpec, PinType},
@@ -228,23 +228,25 @@ impl Cluster {
     }
 
     /// Lets a former holder compare a removed pin with a later one that has just returned. Without one, it takes
-    /// the newest pin of the name, or else the live version of `host`.
+    /// the newest pin of the name, or else the live version of its site. An upload had that version as its base.
     pub(crate) async fn share_of_removed(
         &self,
-        spec: &PinSpec,
+        Claim { owner, spec, .. }: &Claim,
         restored: Option<Cid>,
-        host: Option<&str>,
         holders: Vec<PeerId>,
     ) -> Option<Share> {
+        let host = match owner {
+            Owner::Version(host, _) | Owner::Deployment(host) => Some(host.as_str()),
+            _ => None,
+        };
         let read = move |state: &dyn StateRead| {
             restored.map_or(Ok(None), |cid| query::pin_by_cid(state, &cid))
         };
+        let live = self.find_base(host, "").await.ok()?;
         let base = match self.read_state(read).await.ok()? {
+            _ if owner.is_temporary() && live.is_some() => live?.pin,
             Some(pin) => pin,
-            None => match self.find_base(None, &spec.name).await.ok()? {
-                Some(base) => base.pin,
-                None => self.find_base(host, "").await.ok()??.pin,
-            },
+            None => self.find_base(None, &spec.name).await.ok()?.or(live)?.pin,
         };
         let added = self.measure_added(spec, &base, holders).await?;
         (added < spec.size).then(|| Share::new(spec.cid, spec.size, Some((base.spec.cid, added))))

@@ -58,7 +58,7 @@ impl Cluster {
         Ok(info)
     }
 
-    /// Lists uploads of a tenant that are no version yet.
+    /// Lists uploads of a tenant that have not become a version.
     #[doc(hidden)]
     pub async fn tenant_uploads(&self, name: &str) -> Result<Vec<TenantUpload>, ClusterError> {
         let name = name.to_owned();

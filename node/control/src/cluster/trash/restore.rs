@@ -210,16 +210,8 @@ impl Restore {
         row: TrashRow,
         later: Option<Cid>,
     ) -> Result<(), ClusterError> {
-        let host = match &row.claim.owner {
-            Owner::Version(host, _) | Owner::Deployment(host) => Some(host.as_str()),
-            _ => None,
-        };
         let holders = self.members.holders(&row);
-        let share = Box::pin(
-            self.cluster
-                .share_of_removed(&row.claim.spec, later, host, holders),
-        )
-        .await;
+        let share = Box::pin(self.cluster.share_of_removed(&row.claim, later, holders)).await;
         self.restore_rows(vec![row], share.as_ref()).await
     }
 

@@ -36,6 +36,16 @@ pub(super) fn of_another_owner(host: &str) -> Rejection {
     Rejection::RecordConflict(format!("site {host} belongs to another owner"))
 }
 
+impl PinSpec {
+    /// Removes the expiry of an upload, and names it after its website or folder as far as the limits allow.
+    pub(crate) fn outlast_upload(&mut self, host: &str) {
+        (self.name, self.expire_at) = (label(host).to_owned(), None);
+        if self.check_restored_limits().is_err() {
+            self.name.clear();
+        }
+    }
+}
+
 impl CommandContext<'_> {
     pub(super) fn site(&self, host: &str) -> Result<Option<Site>, StoreError> {
         query::site(self.tx, host)
@@ -264,19 +274,13 @@ impl CommandContext<'_> {
             }
             return self.change_claims(&cid, change);
         };
-        let mut spec = PinSpec {
-            name: label(&version.host).to_owned(),
-            expire_at: None,
-            ..upload.shared_spec()
-        };
+        let mut spec = upload.shared_spec();
         if upload.tenant() != tenant {
             spec = Claim::new(owner.clone(), spec)
                 .paid_by(tenant)
                 .shared_spec();
         }
-        if spec.check_restored_limits().is_err() {
-            spec.name.clear();
-        }
+        spec.outlast_upload(&version.host);
         let mut claim = self.raised_claim(Claim::new(owner, spec).paid_by(tenant))?;
         if split_key(site).is_some() {
             take_metadata(&mut claim.spec, &upload.spec);
