@@ -668,7 +668,10 @@ fn forced_deployment_fails_if_its_upload_has_ended() {
     ]);
     let path = directory.path().to_str().unwrap();
     let run = server.run(&["site", "deploy", "--force", path, "a.test"]);
-    assert!(run.code == 1 && run.err.contains("has no pin"), "{run:?}");
+    assert!(
+        run.code == 1 && run.out.is_empty() && run.err.contains("no lasting pin"),
+        "{run:?}"
+    );
 }
 
 const PURGE: &str = "tenant rm --purge --yes a";

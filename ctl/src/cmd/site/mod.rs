@@ -21,8 +21,8 @@ use ipfs_cluster_protocol::{
         copies::CopiesGoal,
         pin::PinOptions,
         site::{
-            PREVIEW_LIFETIME, SetSiteRequest, SiteInfo, VERSION_PAGE_MAX, VersionInfo, parse_host,
-            parse_preview_lifetime, parse_preview_name, split_name,
+            PREVIEW_LIFETIME, PreviewInfo, SetSiteRequest, SiteInfo, VERSION_PAGE_MAX, VersionInfo,
+            parse_host, parse_preview_lifetime, parse_preview_name, split_name,
         },
     },
     id::Cid,
@@ -294,7 +294,7 @@ impl CommandContext {
                 );
                 let hint = Path::new(&target).is_dir().then_some(upload);
                 let target = self.target(&target, hint).await?;
-                self.switch_site(&host, target, &switch).await?;
+                self.print_switch(&self.switch_site(&host, target, &switch).await?)?;
             }
             Some(SiteArgs::Ls) => self.print(self.client.sites().await.map(SiteTable))?,
             Some(SiteArgs::History { host }) => self.site_history(&host_argument(&host)?).await?,
@@ -386,31 +386,40 @@ impl CommandContext {
             .root;
         display.bar.finish_and_clear();
         eprintln!("uploaded {} as {root}", format_size(tree.bytes));
-        match &args.preview {
-            Some(name) => self.switch_preview(&host, name, root, args).await?,
-            None => {
-                self.switch_site(&host, format!("/ipfs/{root}"), &args.switch)
-                    .await?
-            }
-        }
-        match args.switch.force {
-            true => self.confirm_pin(root).await,
-            false => Ok(()),
-        }
+        let Some(name) = &args.preview else {
+            let target = format!("/ipfs/{root}");
+            let site = self.switch_site(&host, target, &args.switch).await?;
+            self.confirm_pin(&host, root, &args.switch).await?;
+            return self.print_switch(&site);
+        };
+        let preview = self.switch_preview(&host, name, root, args).await?;
+        self.confirm_pin(&preview.host, root, &args.switch).await?;
+        eprintln!(
+            "the preview ends at {}; {host} is unchanged",
+            format_time(preview.expires_at.whole_seconds())
+        );
+        print_problems(&preview.host, &preview.health);
+        self.encoding.print(&preview)
     }
 
-    /// Fails if a forced switch has not taken the upload over. The refusal of the same content ends the upload, too.
-    async fn confirm_pin(&self, root: Cid) -> Result<(), CommandError> {
-        match self
-            .client
-            .allocation_with(root, Consistency::Linearizable)
-            .await
-        {
-            Err(Error::Api { code: 404, .. }) => {
-                let cause = "the upload has ended before the switch, so the content has no pin";
-                Err(CommandError::local("deploying", cause).with_hint("repeat the command"))
-            }
-            pin => Ok(pin.map(drop)?),
+    /// Fails if a forced switch has found no upload to take over, as after the refusal of the same content.
+    async fn confirm_pin(
+        &self,
+        host: &str,
+        root: Cid,
+        flags: &SwitchFlags,
+    ) -> Result<(), CommandError> {
+        if !flags.force {
+            return Ok(());
+        }
+        match self.client.allocation_with(root, Consistency::Linearizable).await {
+            Ok(pin) if pin.expire_at.timestamp().is_none() => Ok(()),
+            Err(error) if error.status() != 404 => Err(error.into()),
+            _ => Err(CommandError::local(
+                "deploying",
+                format!("{host} has switched to {root}, which has no lasting pin; another command has ended the upload, or replaced the version"),
+            )
+            .with_hint("check `ipfs-cluster-ctl site ls`, and repeat the command if the site still has this CID")),
         }
     }
 
@@ -420,7 +429,7 @@ impl CommandContext {
         name: &str,
         root: Cid,
         args: &DeployArgs,
-    ) -> Result<(), CommandError> {
+    ) -> Result<PreviewInfo, CommandError> {
         let (target, force) = (format!("/ipfs/{root}"), args.switch.force);
         if !force {
             self.wait_for_content(root, args.switch.timeout()?).await?;
@@ -435,13 +444,7 @@ impl CommandContext {
         };
         let set = self.client.set_preview(host, name, &request, lifetime);
         let owner = self.owner_of_site(host).await?;
-        let preview = owner.removing(Removal::Keep, removes, set).await?;
-        eprintln!(
-            "the preview ends at {}; {host} is unchanged",
-            format_time(preview.expires_at.whole_seconds())
-        );
-        print_problems(&preview.host, &preview.health);
-        self.encoding.print(&preview)
+        owner.removing(Removal::Keep, removes, set).await
     }
 
     /// Returns the context for the undo of a change of a site.
@@ -503,7 +506,7 @@ impl CommandContext {
         host: &str,
         target: String,
         flags: &SwitchFlags,
-    ) -> Result<(), CommandError> {
+    ) -> Result<SiteInfo, CommandError> {
         let force = flags.force;
         if let Some(root) = target_root(&target).filter(|_| !force) {
             let waited = self.wait_for_content(root, flags.timeout()?).await;
@@ -515,7 +518,7 @@ impl CommandContext {
         let switch =
             self.client
                 .set_site_version(host, &request, flags.keep, flags.message.as_deref());
-        let site = match flags.keep {
+        Ok(match flags.keep {
             None => switch.await?,
             Some(keep) => {
                 let removes = async || {
@@ -529,8 +532,7 @@ impl CommandContext {
                     .removing(Removal::Keep, removes, switch)
                     .await?
             }
-        };
-        self.print_switch(&site)
+        })
     }
 
     fn print_switch(&self, site: &SiteInfo) -> Result<(), CommandError> {
