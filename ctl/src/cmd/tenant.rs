@@ -10,7 +10,7 @@ use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{
         backup::RecordBackup,
-        tenant::{TenantInfo, TenantSettings, TenantState, parse_domain},
+        tenant::{LISTED_UPLOADS_MAX, TenantInfo, TenantSettings, TenantState, parse_domain},
     },
     export::ExportedPin,
     state::trash::exceeds_quotas,
@@ -25,7 +25,7 @@ use crate::{
     args::help,
     exit::{CommandError, ExitReason},
     output::{
-        Text, format_time,
+        Encoding, Text, format_time,
         table::{Align, Table, printable},
     },
 };
@@ -184,7 +184,10 @@ impl CommandContext {
     async fn show_tenant(&self, name: Option<&str>) -> Result<(), CommandError> {
         let tenant = self.client.acting_as(name).tenant_with_uploads().await?;
         self.encoding.print(&tenant)?;
-        if !tenant.uploads.is_empty() {
+        if tenant.uploads.len() >= LISTED_UPLOADS_MAX {
+            eprintln!("note: only the first {LISTED_UPLOADS_MAX} uploads are listed");
+        }
+        if !tenant.uploads.is_empty() && self.encoding == Encoding::Text {
             let unpin = self.of_owner(name).await.caller.command("pin rm CID");
             eprintln!(
                 "note: an upload counts for the quotas until it ends; give a failed one up with `{unpin}`"

@@ -24,6 +24,9 @@ use crate::{
 
 /// Header with which an administrator acts as a tenant.
 pub const TENANT_HEADER: &str = "x-cluster-tenant";
+/// Maximum number of the listed uploads of a tenant.
+#[doc(hidden)]
+pub const LISTED_UPLOADS_MAX: usize = 1000;
 
 /// Tenant with its quotas and its usage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -58,7 +61,7 @@ pub struct TenantInfo {
     /// Warnings for the operator after a change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// Up to 100 uploads that count for the quotas, but have not become a version. Only `GET /tenant?uploads=true` contains them.
+    /// Up to 1000 uploads that count for the quotas, but have not become a version. Only `GET /tenant?uploads=true` contains them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[doc(hidden)]
     pub uploads: Vec<TenantUpload>,

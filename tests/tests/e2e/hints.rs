@@ -228,6 +228,9 @@ fn tenant_lists_unpins_and_restores_its_upload() {
         let cid = add("deploy=a.test", &bytes).await;
         add("name=a.test", b"other").await;
         run(peer, 0, "tenant set acme --max-size 5MB");
+        std::fs::write(peer.dir.join("large"), random_bytes(3_000_000)).unwrap();
+        let large = format!("--tenant acme add {}", peer.dir.join("large").display());
+        assert!(run(peer, 2, &large).contains("--tenant acme tenant show`"));
         let shown = run(peer, 0, "tenant show acme");
         assert_eq!(shown.matches("\nupload ").count(), 1, "{shown}");
         assert!(shown.contains(&format!("{cid} a.test")), "{shown}");

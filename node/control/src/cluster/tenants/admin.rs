@@ -6,7 +6,7 @@ use ipfs_cluster_protocol::{
     api::{
         hint::Reason,
         overview::ProblemCode,
-        tenant::{TenantInfo, TenantUpload, parse_domain},
+        tenant::{LISTED_UPLOADS_MAX, TenantInfo, TenantUpload, parse_domain},
     },
     command::Command,
     limited_token::LimitedToken,
@@ -25,8 +25,6 @@ use crate::{
 
 /// Interval at which a peer reads the usage for its metrics, and the leader looks for removals.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum number of the listed uploads of a tenant.
-const UPLOADS_MAX: usize = 100;
 const ADD_LOGIN: &str =
     "set basic_auth_credentials in the section api of service.json, and restart the peer";
 
@@ -62,7 +60,8 @@ impl Cluster {
     #[doc(hidden)]
     pub async fn tenant_uploads(&self, name: &str) -> Result<Vec<TenantUpload>, ClusterError> {
         let name = name.to_owned();
-        let found = self.read_state(move |state| query::tenant_uploads(state, &name, UPLOADS_MAX));
+        let found =
+            self.read_state(move |state| query::tenant_uploads(state, &name, LISTED_UPLOADS_MAX));
         Ok(found.await?.into_iter().map(Into::into).collect())
     }
 

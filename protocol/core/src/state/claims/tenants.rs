@@ -280,7 +280,7 @@ impl CommandContext<'_> {
         match (pins, self.sites_of(tenant)?.len(), self.names_of(tenant)?.len()) {
             (0, 0, 0) => Ok(()),
             (pins, sites, names) => Err(Rejection::RecordConflict(format!(
-                "tenant {tenant:?} still has content (pins: {pins}, sites: {sites}, names: {names}); remove it, or \
+                "tenant {tenant:?} still has content (pins: {pins}, sites and folders: {sites}, names: {names}); remove it, or \
                  delete it with \"tenant rm --purge {tenant}\""
             )).into()),
         }
