@@ -190,12 +190,12 @@ pub(super) async fn run(
                 .with_hint("run `ipfs-cluster-ctl connection save --host HOST`")
         })?,
         ConnectionArgs::Rm => {
-            return match fs::remove_file(&path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
-                _ => encoding
-                    .print_removed(&path.to_string_lossy())
-                    .map(|()| ExitReason::Success),
-            };
+            match fs::remove_file(&path) {
+                Ok(()) => encoding.print_removed(&path.to_string_lossy())?,
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
+                Err(_) => encoding.print_line(serde_json::json!({ "removed": null }))?,
+            }
+            return Ok(ExitReason::Success);
         }
     };
     encoding.print(&saved.describe(path))?;
