@@ -149,15 +149,15 @@ impl SaveArgs {
 }
 
 fn with_quota_hint(mut error: Error, folder: Option<&FolderInfo>) -> Error {
-    if let (
-        Error::Api { message, hint, .. },
-        Some(FolderInfo {
-            name,
-            versions: 2..,
-            ..
-        }),
-    ) = (&mut error, folder)
-        && message.contains("quota exceeded")
+    if error.is_over_quota()
+        && let (
+            Error::Api { hint, .. },
+            Some(FolderInfo {
+                name,
+                versions: 2..,
+                ..
+            }),
+        ) = (&mut error, folder)
     {
         *hint = Some(format!(
             "the quota needs room for one more version; raise it, or save less; `ipfs-cluster-ctl folder set --keep N {name}` frees only what old versions do not share with the newest"

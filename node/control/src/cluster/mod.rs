@@ -483,9 +483,6 @@ impl ClusterError {
             Self::Ipfs(IpfsError::Denied { .. }) => {
                 Some("list the rules: `ipfs-cluster-ctl deny ls`")
             }
-            Self::Tenant(Refusal::Quota(_)) => {
-                Some("see the usage, with unfinished uploads: `ipfs-cluster-ctl tenant show`")
-            }
             Self::Invalid(reason) | Self::Unavailable(reason) => reason.hint.as_deref(),
             Self::NoLeader
             | Self::Unknown(_)

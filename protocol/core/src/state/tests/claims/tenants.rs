@@ -429,7 +429,9 @@ fn removal_needs_purge_and_leaves_no_row() {
     cluster.apply_ok(pin("a", 1, 5));
     cluster.apply_ok(deploy("a", "a.org", 1));
     let remove = |purge| act("a", TenantAction::Remove { purge });
-    assert!(refusal(&mut cluster, remove(false)).contains("pins: 2, sites: 1, names: 0"));
+    assert!(
+        refusal(&mut cluster, remove(false)).contains("pins: 2, sites and folders: 1, names: 0")
+    );
     add_many_requests(&mut cluster);
     assert!(
         refusal(&mut cluster, request("a", sized(2, 1), Some(1), None))
