@@ -519,13 +519,27 @@ pub fn version_claim(
 }
 
 /// Returns a claim on a pin of an upload to a website, of one of its versions, or of one of its previews.
+/// Next to one of the latter, an upload has no expiry.
 pub fn site_claim(
     read: &dyn StateRead,
     seq: PinSeq,
     host: &str,
 ) -> Result<Option<Claim>, StoreError> {
-    let upload = store::get(read, seq, &Owner::Deployment(host.to_owned()))?;
-    if let Some(claim) = upload.or(version_claim(read, seq, host)?) {
+    let version = site_version_claim(read, seq, host)?;
+    let mut upload = store::get(read, seq, &Owner::Deployment(host.to_owned()))?;
+    if let (Some(upload), Some(_)) = (&mut upload, &version) {
+        upload.spec.expire_at = None;
+    }
+    Ok(upload.or(version))
+}
+
+/// Returns a claim on a pin of a version of a website, or of one of its previews.
+fn site_version_claim(
+    read: &dyn StateRead,
+    seq: PinSeq,
+    host: &str,
+) -> Result<Option<Claim>, StoreError> {
+    if let Some(claim) = version_claim(read, seq, host)? {
         return Ok(Some(claim));
     }
     for claim in store::page(read, seq, &[kind::VERSION], None, PAGE_MAX)? {

@@ -401,6 +401,22 @@ fn given_up_upload_takes_only_its_new_bytes_of_the_trash() {
     assert_eq!(found, [("", 30), ("photos", 1)]);
 }
 
+#[test]
+fn upload_next_to_a_version_shows_no_expiry() {
+    let state = &mut with_quota(100);
+    for has_version in [false, true] {
+        state.apply_ok(add_claim(
+            Owner::Deployment("a.test".to_owned()),
+            sized(1, 30),
+        ));
+        let pin = query::pin_by_cid(&state.model, &cid(1)).unwrap().unwrap();
+        let seen = query::site_claim(&state.model, pin.seq, "a.test").unwrap();
+        assert_eq!(seen.unwrap().spec.expire_at.is_none(), has_version);
+        let version = Deployment::new("a.test".to_owned(), target(1));
+        state.apply_ok(Command::Claim(ClaimCommand::Deploy(version)));
+    }
+}
+
 /// Folder and its versions.
 type Backup = (Site, Vec<Version>);
 
