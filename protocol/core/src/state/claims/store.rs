@@ -273,7 +273,7 @@ pub(crate) fn request_index_key(tenant: &str, id: PinRequestId) -> Vec<u8> {
     [&tenant_prefix(tenant)[..], &[0], &rows::request_key(id)].concat()
 }
 
-/// Returns the start of the index keys of the claims of a tenant that are no requests.
+/// Returns the start of the index keys of the claims of a tenant other than its requests.
 pub(crate) fn others_prefix(tenant: &str) -> Vec<u8> {
     [tenant_prefix(tenant), vec![1]].concat()
 }

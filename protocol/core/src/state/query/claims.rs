@@ -519,7 +519,7 @@ pub fn version_claim(
 }
 
 /// Returns a claim on a pin of an upload to a website, of one of its versions, or of one of its previews.
-/// Next to one of the latter, an upload has no expiry.
+/// An upload has no expiry if its owner has one of the others, too.
 pub fn site_claim(
     read: &dyn StateRead,
     seq: PinSeq,
@@ -527,7 +527,9 @@ pub fn site_claim(
 ) -> Result<Option<Claim>, StoreError> {
     let version = site_version_claim(read, seq, host)?;
     let mut upload = store::get(read, seq, &Owner::Deployment(host.to_owned()))?;
-    if let (Some(upload), Some(_)) = (&mut upload, &version) {
+    if let (Some(upload), Some(version)) = (&mut upload, &version)
+        && upload.tenant() == version.tenant()
+    {
         upload.spec.expire_at = None;
     }
     Ok(upload.or(version))
