@@ -372,7 +372,7 @@ fn size_text(tenant: &TenantInfo) -> String {
         .map(|max| format!(" of {}", format_size(max)));
     let leased = (tenant.usage.leased > 0).then(|| {
         format!(
-            " ({} in unfinished uploads)",
+            " ({} for uploads in transit)",
             format_size(tenant.usage.leased)
         )
     });

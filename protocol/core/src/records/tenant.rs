@@ -456,7 +456,10 @@ impl Tenant {
         };
         let leased = match usage.leased {
             0 => String::new(),
-            bytes => format!(" ({} for unfinished uploads)", format_size(bytes)),
+            bytes => format!(
+                " ({} for uploads in transit, including any part of this content that has arrived)",
+                format_size(bytes)
+            ),
         };
         Refusal::Quota(format!(
             "tenant {:?} uses {used} of {max}{leased}{rest}",

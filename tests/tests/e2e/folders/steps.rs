@@ -94,7 +94,7 @@ fn tenant_sees_only_its_blocks_and_pays_for_its_lease() {
             );
         }
         write(peer, "other", random_bytes(1_500_000));
-        alice.refused(peer, "add other", "for unfinished uploads");
+        alice.refused(peer, "add other", "for uploads in transit");
         let resumed: Value = alice
             .call(port, "POST /uploads?name=video", r#"{"resume":true}"#)
             .await
