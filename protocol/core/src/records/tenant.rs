@@ -457,7 +457,7 @@ impl Tenant {
         let leased = match usage.leased {
             0 => String::new(),
             bytes => format!(
-                " ({} for uploads in transit, including any part of this content that has arrived)",
+                " ({} for uploads in transit, which can include a part of this content)",
                 format_size(bytes)
             ),
         };
