@@ -231,7 +231,7 @@ async fn forward(client: ByteStream, server: ByteStream, running: RunningNode) {
     tokio::join!(forward_requests, forward_responses);
 }
 
-/// Makes JSON invalid. The HTTP message stays valid.
+/// Makes JSON invalid, and alters blocks with a quotation mark. The HTTP message stays valid.
 fn corrupt(response: &mut [u8]) {
     for byte in response.iter_mut().filter(|byte| **byte == b'"') {
         *byte = b'?';

@@ -15,6 +15,12 @@ pub(crate) fn repair_kubo() {
         cluster.wait_for_status(0, &cid, "pinned", 2).await;
         flip_stored_bit(&kubo.repo().join("blocks"), &data[300_000..300_032]);
 
+        let (peer, saved) = (&cluster.peers[1], cluster.peers[1].dir.join("saved"));
+        let get = ["get", &cid, "-o", saved.to_str().unwrap()];
+        let (code, out, err) = peer.ctl(&get);
+        assert!(code != 0 && !saved.exists(), "{out} {err}");
+        assert!((out + &err).contains("ipfs-cluster-ctl verify"), "{err}");
+
         // The damaged copy does not permit the release of the good one, also after a restart.
         let first = cluster.peers[0].addresses().id.clone();
         assert_eq!(cluster.peers[0].ctl(&["peers", "drain", &first]).0, 0);
@@ -35,5 +41,7 @@ pub(crate) fn repair_kubo() {
         assert_eq!(drained.0, 0, "{drained:?}");
         let read = kubo.command().args(["cat", "--offline", &cid]).output();
         assert!(read.unwrap().stdout == data);
+        assert_eq!(cluster.peers[1].ctl(&get).0, 0);
+        assert!(std::fs::read(&saved).unwrap() == data);
     });
 }

@@ -110,8 +110,13 @@ impl BlockSource for Kubo {
         let command = Command::new("block/get").with_argument("arg", cid);
         let response = self.rpc.post(command, timeout).await?;
         let block = response.bytes(BLOCK_BYTES_MAX, timeout).await?;
-        verify(cid, &block)?;
-        Ok(block)
+        match verify(cid, &block) {
+            Ok(()) => Ok(block),
+            Err(error @ VerifyError::Mismatch(_)) => Err(IpfsError::Rejected(format!(
+                "{error} on the Kubo node of this peer; `ipfs-cluster-ctl verify` repairs it from another copy"
+            ))),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn check_path(&self, path: &ContentPath) -> Result<(), IpfsError> {

@@ -39,6 +39,7 @@ use super::{
     RepoStat, Upload,
     denylist::Denylist,
     integrity::{BlockState, StoredBlocks},
+    read::read_file,
 };
 
 pub use self::{inventory::NetworkUse, rpc::RequestDurations};
@@ -535,15 +536,10 @@ impl IpfsNode for Kubo {
         Vec::from_iter(self.get_record(name).await)
     }
 
+    /// Reads block by block, because the `cat` of Kubo returns the bytes of a corrupt block.
     async fn cat(&self, path: String) -> Result<IpfsStream<Bytes>, IpfsError> {
         self.denylist.check_forwarded(self, &path).await?;
-        let timeout = self.timeouts.request;
-        let command = Command::new("cat").with_argument("arg", path);
-        let response = self.rpc.post(command, timeout).await?;
-        let chunks = stream::try_unfold(response, move |mut response| async move {
-            let chunk = response.next_chunk(Instant::now() + timeout).await?;
-            Ok(chunk.map(|chunk| (chunk, response)))
-        });
-        Ok(chunks.boxed())
+        let root = self.resolve(&path).await?;
+        read_file(&self.block_source(), root, (0, u64::MAX)).await
     }
 }

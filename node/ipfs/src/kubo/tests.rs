@@ -599,26 +599,7 @@ async fn block_get_rejects_mismatched_data() {
 }
 
 #[tokio::test]
-async fn files_are_read_and_paths_resolved() {
-    let node = replay_one("cat");
-    let pieces: Vec<Bytes> = node
-        .cat(OTHER.into())
-        .await
-        .unwrap()
-        .try_collect()
-        .await
-        .unwrap();
-    assert_eq!(pieces.concat(), b"hello world\n");
-    let error = replay_one("cat-dir-error")
-        .cat(ROOT.into())
-        .await
-        .err()
-        .unwrap();
-    assert!(
-        error.to_string().ends_with("this dag node is a directory"),
-        "{error}"
-    );
-
+async fn paths_are_resolved() {
     let server = replay(&[("resolve", "resolve")]);
     let found = kubo(&server)
         .resolve(&format!("/ipfs/{ROOT}/sub"))
