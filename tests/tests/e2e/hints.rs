@@ -238,7 +238,12 @@ fn tenant_lists_unpins_and_restores_its_upload() {
         assert!(!run(peer, 0, "tenant show other").contains("upload"));
         run(peer, 0, &format!("--tenant acme pin rm {cid}"));
         assert!(!run(peer, 0, "tenant show acme").contains("\nupload"));
-        run(peer, 0, &format!("--tenant acme trash restore {cid}"));
+        let restore = format!("trash restore {cid}");
+        for (site, has_row) in [("a.test --tenant acme", true), ("b.test", false)] {
+            let printed = run(peer, 2, &format!("site set {site} {cid}"));
+            assert_eq!(printed.contains(&restore), has_row, "{printed}");
+        }
+        run(peer, 0, &format!("--tenant acme {restore}"));
         assert!(run(peer, 0, "--tenant acme pin ls -q").contains(&cid));
     });
 }

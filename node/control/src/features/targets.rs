@@ -15,7 +15,7 @@ use ipfs_cluster_protocol::{
     name::Name,
     pin::{Pin, PinMode},
     site::{Site, target_root},
-    state::{StateHeader, StateRead, StoreError, query},
+    state::{StateHeader, StateRead, StoreError, query, trash::Scan},
 };
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -182,15 +182,22 @@ impl Targets<'_> {
         let pin = self.0.read_state(move |state| recursive_pin(state, &root));
         let unpinned = pin.await?.is_none() || !self.0.owns(root).await?;
         if unpinned && !force {
-            let or = if self.0.is_limited() {
-                ""
-            } else {
-                "use --force, or "
+            let (step, command) = match self.is_in_trash(root).await? {
+                true => ("restore the content", "trash restore"),
+                false if self.0.is_limited() => ("pin the content", "pin add"),
+                false => ("use --force, or pin the content", "pin add"),
             };
-            let hint = format!("{or}pin the content: `ipfs-cluster-ctl pin add {root}`");
+            let hint = format!("{step}: `ipfs-cluster-ctl {command} {root}`");
             return Err(refused(target, "the content is not pinned", &hint));
         }
         Ok(unpinned)
+    }
+
+    /// Returns whether the client's own trash has a CID. The token of a website has no trash.
+    async fn is_in_trash(&self, cid: Cid) -> Result<bool, ClusterError> {
+        let mut rows = Scan::of_cid(self.0.tenant(), &cid);
+        let found = self.0.read_state(move |state| rows.page(state, 1));
+        Ok(self.0.only_site().is_none() && !found.await?.is_empty())
     }
 
     /// Returns whether a target starts with a CID and stays below it, or with a site or a name of the tenant.
