@@ -128,8 +128,7 @@ impl Cluster {
                     }));
                 }
                 (Some(host), tenant) => {
-                    let claim = query::site_claim(state, pin.seq, host)?;
-                    claim.filter(|claim| claim.tenant() == tenant)
+                    query::matching_site_claim(state, pin.seq, host, |c| c.tenant() == tenant)?
                 }
                 (None, Some(tenant)) => {
                     match query::tenant_requests(state, tenant, PinRequestKey::Cid(cid))?.pop() {

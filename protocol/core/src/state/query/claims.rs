@@ -519,33 +519,43 @@ pub fn version_claim(
 }
 
 /// Returns a claim on a pin of an upload to a website, of one of its versions, or of one of its previews.
-/// An upload has no expiry if its owner has one of the others, too.
 pub fn site_claim(
     read: &dyn StateRead,
     seq: PinSeq,
     host: &str,
 ) -> Result<Option<Claim>, StoreError> {
-    let version = site_version_claim(read, seq, host)?;
-    let mut upload = store::get(read, seq, &Owner::Deployment(host.to_owned()))?;
-    if let (Some(upload), Some(version)) = (&mut upload, &version)
-        && upload.tenant() == version.tenant()
-    {
+    matching_site_claim(read, seq, host, |_| true)
+}
+
+/// Like [`site_claim`], among the claims that match. An upload has no expiry next to a version or a preview.
+#[doc(hidden)]
+pub fn matching_site_claim(
+    read: &dyn StateRead,
+    seq: PinSeq,
+    host: &str,
+    matches: impl Fn(&Claim) -> bool,
+) -> Result<Option<Claim>, StoreError> {
+    let version = site_version_claim(read, seq, host, &matches)?;
+    let mut upload = store::get(read, seq, &Owner::Deployment(host.to_owned()))?.filter(matches);
+    if let (Some(upload), Some(_)) = (&mut upload, &version) {
         upload.spec.expire_at = None;
     }
     Ok(upload.or(version))
 }
 
-/// Returns a claim on a pin of a version of a website, or of one of its previews.
+/// Returns a matching claim on a pin of a version of a website, or of one of its previews.
 fn site_version_claim(
     read: &dyn StateRead,
     seq: PinSeq,
     host: &str,
+    matches: impl Fn(&Claim) -> bool,
 ) -> Result<Option<Claim>, StoreError> {
-    if let Some(claim) = version_claim(read, seq, host)? {
+    // All versions of a website have its tenant.
+    if let Some(claim) = version_claim(read, seq, host)?.filter(&matches) {
         return Ok(Some(claim));
     }
     for claim in store::page(read, seq, &[kind::VERSION], None, PAGE_MAX)? {
-        if preview_of(read, &claim)?.is_some_and(|preview| preview.of == host) {
+        if matches(&claim) && preview_of(read, &claim)?.is_some_and(|preview| preview.of == host) {
             return Ok(Some(claim));
         }
     }

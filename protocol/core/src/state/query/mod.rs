@@ -24,6 +24,8 @@ pub(crate) mod unpins;
 pub use super::claims::links::pin_of_link;
 pub(crate) use catalogs::catalog_of;
 pub use catalogs::{catalog_entry, catalog_page, next_catalog_page};
+#[doc(hidden)]
+pub use claims::matching_site_claim;
 pub(crate) use claims::oldest_versions;
 pub use claims::{
     DescribedClaim, claim, claims_page, is_version_of, missing_claims, newest_versions,

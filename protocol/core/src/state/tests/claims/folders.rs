@@ -417,6 +417,26 @@ fn upload_next_to_a_version_shows_no_expiry() {
     }
 }
 
+#[test]
+fn upload_hides_no_version_of_another_owner() {
+    let state = &mut with_quota(100);
+    state.apply_ok(request("a", sized(1, 30), None, None));
+    let version = Deployment::new("a.org".to_owned(), target(1));
+    state.apply_ok(of_tenant(ClaimCommand::Deploy(version)));
+    let upload = Owner::Deployment("a.org".to_owned());
+    state.apply_ok(add_claim(upload.clone(), sized(1, 30)));
+    let pin = query::pin_by_cid(&state.model, &cid(1)).unwrap().unwrap();
+    let seen = |tenant| {
+        query::matching_site_claim(&state.model, pin.seq, "a.org", |c| c.tenant() == tenant)
+            .unwrap()
+            .map(|claim| (claim.owner, claim.spec.expire_at.is_some()))
+    };
+    let version = Owner::Version("a.org".to_owned(), 1);
+    assert_eq!(seen(Some("a")), Some((version, false)));
+    assert_eq!(seen(None), Some((upload, true)));
+    assert_eq!(seen(Some("b")), None);
+}
+
 /// Folder and its versions.
 type Backup = (Site, Vec<Version>);
 
