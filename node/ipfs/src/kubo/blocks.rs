@@ -1,6 +1,6 @@
 //! Uploads blocks with `block/put`, reads them with `block/get`, and resolves paths.
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::try_join, stream};
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
@@ -10,6 +10,7 @@ use ipfs_cluster_protocol::{
         self, Block,
         hash::{HashFunction, VerifyError, inline_data, verify},
         path::ContentPath,
+        resolver::PathResolver,
     },
     id::Cid,
     limits::{BLOCK_BYTES_MAX, BLOCK_PUT_BLOCKS_MAX},
@@ -19,7 +20,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::{Kubo, rpc::Command};
-use crate::{BlockSource, IpfsError, Upload, denylist::Subject};
+use crate::{BlockSource, IpfsError, Upload, denylist::Subject, integrity::BlockState};
 
 /// Size in bytes of the blocks in a `block/put`, above which no further block is added.
 const BLOCK_PUT_BYTES_MAX: usize = 2 * BLOCK_BYTES_MAX;
@@ -112,9 +113,7 @@ impl BlockSource for Kubo {
         let block = response.bytes(BLOCK_BYTES_MAX, timeout).await?;
         match verify(cid, &block) {
             Ok(()) => Ok(block),
-            Err(error @ VerifyError::Mismatch(_)) => Err(IpfsError::Rejected(format!(
-                "{error} on the Kubo node of this peer; `ipfs-cluster-ctl verify` repairs it from another copy"
-            ))),
+            Err(VerifyError::Mismatch(_)) => Err(corrupt(*cid)),
             Err(error) => Err(error.into()),
         }
     }
@@ -123,16 +122,37 @@ impl BlockSource for Kubo {
         self.denylist.check(&Subject::of_path(path))
     }
 
-    /// Resolves a path on the node, which also knows IPNS names.
+    /// Resolves a path on the node, which also knows IPNS names and further codecs.
     async fn resolve(&self, path: &str) -> Result<Cid, IpfsError> {
         self.denylist.check_resolution(path)?;
-        let as_cid = |path: &str| {
-            let path = ContentPath::parse(path).ok()?;
-            path.segments.is_empty().then_some(path.root)
-        };
         if let Some(cid) = as_cid(path) {
             return Ok(cid);
         }
+        // A corrupt link would keep Kubo searching, so the check does not wait for it.
+        let resolving = self.resolve_unhashed(path).map(Ok);
+        let (is_checked, resolved) = try_join(self.check_stored_path(path), resolving).await?;
+        if !is_checked && resolved.is_ok() {
+            // Kubo has fetched the missing directories by now.
+            self.check_stored_path(path).await?;
+        }
+        resolved
+    }
+}
+
+fn as_cid(path: &str) -> Option<Cid> {
+    let path = ContentPath::parse(path).ok()?;
+    path.segments.is_empty().then_some(path.root)
+}
+
+fn corrupt(cid: Cid) -> IpfsError {
+    IpfsError::Rejected(format!(
+        "{} on the Kubo node of this peer; use another peer, or let the operator run `ipfs-cluster-ctl verify`",
+        VerifyError::Mismatch(cid)
+    ))
+}
+
+impl Kubo {
+    async fn resolve_unhashed(&self, path: &str) -> Result<Cid, IpfsError> {
         let command = Command::new("resolve").with_argument("arg", path);
         let response: ResolveResponse = self.rpc.post_json(command, self.timeouts.request).await?;
         as_cid(&response.path).ok_or_else(|| {
@@ -140,9 +160,27 @@ impl BlockSource for Kubo {
             IpfsError::Rejected(format!("{path} resolves to {target}, which is not a block"))
         })
     }
-}
 
-impl Kubo {
+    /// Fails if a stored directory on a path is corrupt. Returns whether all of them were whole. Kubo
+    /// reports the other faults of the path.
+    async fn check_stored_path(&self, path: &str) -> Result<bool, IpfsError> {
+        let Some(subject) = Subject::parse(path).ok().filter(Subject::has_path) else {
+            return Ok(true);
+        };
+        let Ok(path) = subject.content_path(self).await else {
+            return Ok(false);
+        };
+        let mut resolver = PathResolver::new(path).with_fields();
+        while let Some(cid) = resolver.next_block() {
+            match self.read_stored(&cid).await {
+                Ok(BlockState::Whole(block)) if resolver.push_block(&block).is_ok() => {}
+                Ok(BlockState::Corrupt) => return Err(corrupt(cid)),
+                _ => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
     pub(super) async fn send_blocks(&self, blocks: &[Block]) -> Result<(), IpfsError> {
         let mut rest = blocks;
         while let Some(first) = rest.first() {

@@ -609,6 +609,7 @@ async fn paths_are_resolved() {
         found,
         cid("bafybeidc4fah2ftcatmth7zog2ftx2jj2v55h6j6xkqzbxk5unehtwnjvu")
     );
+    let server = replay(&[]);
     assert_eq!(
         kubo(&server)
             .resolve(&format!("/ipfs/{ROOT}"))
@@ -616,7 +617,16 @@ async fn paths_are_resolved() {
             .unwrap(),
         cid(ROOT)
     );
-    assert_eq!(server.requests().len(), 1, "a CID needs no request");
+    assert_eq!(server.requests().len(), 0, "a CID needs no request");
+}
+
+#[tokio::test]
+async fn corrupt_directory_fails_its_paths() {
+    let server = replay(&[("resolve", "resolve"), ("block/get", "block-get")]);
+    for path in [format!("/ipfs/{ROOT}/sub"), "/ipns/a.test/x".to_owned()] {
+        let error = kubo(&server).resolve(&path).await.unwrap_err().to_string();
+        assert!(error.contains("does not match its hash"), "{error}");
+    }
 }
 
 #[test]
