@@ -9,13 +9,13 @@ use ipfs_cluster_protocol::{
         overview::ReplicaClass,
         site::{parse_target, split_name},
     },
-    claim::Owner,
+    claim::{Claim, Owner},
     command::LEVEL_CLAIMS,
     id::{Cid, PeerId, PinSeq, Rev},
     name::Name,
     pin::{Pin, PinMode},
     site::{Site, target_root},
-    state::{StateHeader, StateRead, StoreError, query, trash::Scan},
+    state::{StateHeader, StateRead, StoreError, query, trash::has_row},
 };
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -193,11 +193,16 @@ impl Targets<'_> {
         Ok(unpinned)
     }
 
-    /// Returns whether the client's own trash has a CID. The token of a website has no trash.
+    /// Returns whether the client's own trash has a recursive pin of a CID.
     async fn is_in_trash(&self, cid: Cid) -> Result<bool, ClusterError> {
-        let mut rows = Scan::of_cid(self.0.tenant(), &cid);
-        let found = self.0.read_state(move |state| rows.page(state, 1));
-        Ok(self.0.only_site().is_none() && !found.await?.is_empty())
+        if self.0.only_site().is_some() {
+            return Ok(false);
+        }
+        let tenant = self.0.tenant().map(str::to_owned);
+        let is_recursive = |claim: &Claim| claim.spec.mode == PinMode::Recursive;
+        self.0
+            .read_state(move |state| has_row(state, tenant.as_deref(), &cid, is_recursive))
+            .await
     }
 
     /// Returns whether a target starts with a CID and stays below it, or with a site or a name of the tenant.

@@ -160,15 +160,16 @@ impl Scan {
     }
 }
 
-/// Returns whether the trash of the operator or of a tenant has the claim of a matching owner on a CID.
-pub(crate) fn has_row(
+/// Returns whether the trash of the operator or of a tenant has a matching claim on a CID.
+#[doc(hidden)]
+pub fn has_row(
     read: &dyn StateRead,
     tenant: Option<&str>,
     cid: &Cid,
-    matches: impl Fn(&Owner) -> bool,
+    matches: impl Fn(&Claim) -> bool,
 ) -> Result<bool, StoreError> {
     let rows = Scan::of_cid(tenant, cid).page(read, SEARCHED_ROWS_MAX)?;
-    Ok(rows.iter().any(|row| matches(&row.claim.owner)))
+    Ok(rows.iter().any(|row| matches(&row.claim)))
 }
 
 /// Returns the size of the trash of the operator or of a tenant.

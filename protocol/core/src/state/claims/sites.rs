@@ -98,8 +98,7 @@ impl CommandContext<'_> {
         if deployment.needs_pin {
             return self.require_pin(target);
         }
-        let is_upload =
-            |owner: &Owner| matches!(owner, Owner::Deployment(site) if site == deployment.site());
+        let is_upload = |claim: &Claim| matches!(&claim.owner, Owner::Deployment(site) if site == deployment.site());
         if deployment.number.is_none()
             && let Some(root) = self.unpinned_root(target)?
             && has_row(self.tx, deployment.tenant.as_deref(), &root, is_upload)?

@@ -462,8 +462,8 @@ pub(crate) fn unpin_refusal(
 
 /// Returns whether the trash of a tenant has its pin of a CID.
 fn was_unpinned(read: &dyn StateRead, tenant: &str, cid: &Cid) -> Result<bool, StoreError> {
-    has_row(read, Some(tenant), cid, |owner| {
-        matches!(owner, Owner::Tenant(..))
+    has_row(read, Some(tenant), cid, |claim| {
+        matches!(claim.owner, Owner::Tenant(..))
     })
 }
 
