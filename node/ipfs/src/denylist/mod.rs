@@ -132,7 +132,11 @@ impl Denylist {
         self.check(&subject)?;
         let is_ipld = path.split('/').any(|name| name == "ipld");
         // Kubo would resolve the whole path without showing the directories on the way.
-        let resolver = PathResolver::new(subject.content_path(source).await?).with_fields();
+        let path = match subject.name() {
+            Some(name) => format!("{}{}", source.resolve(&name).await?, subject.path()),
+            None => subject.to_path(),
+        };
+        let resolver = PathResolver::new(ContentPath::parse(&path)?).with_fields();
         let last = self.follow_names(source, resolver, is_ipld).await?;
         self.check_cid(&last.root)
     }

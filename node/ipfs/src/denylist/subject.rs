@@ -18,8 +18,6 @@ use ipfs_cluster_protocol::{
 use multibase::Base;
 use sha2::{Digest, Sha256};
 
-use crate::{BlockSource, IpfsError};
-
 /// Start of a multihash with SHA-256.
 pub(super) const SHA256_PREFIX: [u8; 2] = [0x12, 32];
 
@@ -175,26 +173,9 @@ impl Subject {
     }
 
     /// Returns the root as `/ipns/NAME`, or `None` for a CID.
-    fn name(&self) -> Option<String> {
+    pub(super) fn name(&self) -> Option<String> {
         let root = self.parent_root();
         (!matches!(self.root, Root::Cid(_))).then(|| root.as_ref().unwrap_or(self).to_string())
-    }
-
-    /// Returns whether names follow the root.
-    pub(crate) fn has_path(&self) -> bool {
-        !self.path.is_empty()
-    }
-
-    /// Returns the path with a CID as its root.
-    pub(crate) async fn content_path(
-        &self,
-        source: &dyn BlockSource,
-    ) -> Result<ContentPath, IpfsError> {
-        let path = match self.name() {
-            Some(name) => format!("{}{}", source.resolve(&name).await?, self.path),
-            None => self.to_path(),
-        };
-        Ok(ContentPath::parse(&path)?)
     }
 
     /// Returns whether the root is an empty file, directory or block, to which no rule applies.

@@ -161,13 +161,21 @@ impl Kubo {
         })
     }
 
+    /// Replaces the IPNS name in a path with its target. Kubo reads no directory for this.
+    async fn content_path(&self, path: &str) -> Option<ContentPath> {
+        let mut path = Subject::parse(path).ok()?.to_path();
+        if path.starts_with("/ipns/") {
+            let command = Command::new("name/resolve").with_argument("arg", &path);
+            let response = self.rpc.post_json(command, self.timeouts.request).await;
+            ResolveResponse { path } = response.ok()?;
+        }
+        ContentPath::parse(&path).ok()
+    }
+
     /// Fails if a stored directory on a path is corrupt. Returns whether all of them were whole. Kubo
     /// reports the other faults of the path.
     async fn check_stored_path(&self, path: &str) -> Result<bool, IpfsError> {
-        let Some(subject) = Subject::parse(path).ok().filter(Subject::has_path) else {
-            return Ok(true);
-        };
-        let Ok(path) = subject.content_path(self).await else {
+        let Some(path) = self.content_path(path).await else {
             return Ok(false);
         };
         let mut resolver = PathResolver::new(path).with_fields();

@@ -536,7 +536,7 @@ impl IpfsNode for Kubo {
         Vec::from_iter(self.get_record(name).await)
     }
 
-    /// Reads block by block, because the `cat` of Kubo returns the bytes of a corrupt block.
+    /// Checks the rules for the directories that Kubo passes. Its own `cat` would return corrupt blocks.
     async fn cat(&self, path: String) -> Result<IpfsStream<Bytes>, IpfsError> {
         self.denylist.check_forwarded(self, &path).await?;
         let root = self.resolve(&path).await?;

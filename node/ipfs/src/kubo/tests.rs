@@ -622,9 +622,13 @@ async fn paths_are_resolved() {
 
 #[tokio::test]
 async fn corrupt_directory_fails_its_paths() {
-    let server = replay(&[("resolve", "resolve"), ("block/get", "block-get")]);
-    for path in [format!("/ipfs/{ROOT}/sub"), "/ipns/a.test/x".to_owned()] {
-        let error = kubo(&server).resolve(&path).await.unwrap_err().to_string();
+    let node = scripted_kubo(|got| match got.target.split('?').next().unwrap() {
+        "/api/v0/name/resolve" => plain(200, &format!(r#"{{"Path":"/ipfs/{ROOT}/sub"}}"#)),
+        "/api/v0/resolve" => recorded("resolve"),
+        _ => recorded("block-get"),
+    });
+    for path in [&format!("/ipfs/{ROOT}/sub"), "/ipns/a.test"] {
+        let error = node.resolve(path).await.unwrap_err().to_string();
         assert!(error.contains("does not match its hash"), "{error}");
     }
 }
