@@ -105,6 +105,8 @@ fn added_tree_is_readable_at_another_peer() {
 
             let (_, text, _) = other.ctl(&["cat", &format!("{root}/hello.txt")]);
             assert_eq!(text, "hello cluster\n");
+            let (code, text, err) = other.ctl(&["cat", &format!("{root}/sub/none")]);
+            assert_eq!((code, &*text), (0, ""), "{err}");
             let (_, listed, _) = other.ctl(&["ls", &root]);
             assert_eq!(listed.lines().count(), 4, "{listed}");
             assert!(listed.contains(" - sub/\n"), "{listed}");

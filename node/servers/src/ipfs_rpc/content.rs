@@ -213,7 +213,7 @@ pub(super) async fn ls(content: Content, request: IpfsRequest) -> Result<Respons
             Ok::<_, IpfsError>(links.map_ok(line))
         }
     });
-    let mut lines = lines.try_flatten().boxed();
+    let mut lines = lines.try_flatten().fuse().boxed();
     // An error before the first line is an error response.
     let first = lines.next().await.transpose()?;
     Ok(kubo_lines(stream::iter(first.map(Ok)).chain(lines).boxed()))

@@ -166,7 +166,7 @@ pub(super) async fn ls(cluster: &Cluster, request: &IpfsRequest) -> Result<Respo
             selection.select(&spec.cid, spec.mode, &spec.name)
         })))
     });
-    let mut pins = pins.boxed();
+    let mut pins = pins.fuse().boxed();
     // An error before the first pin is an error response.
     let first = pins.next().await.transpose()?;
     let pins = stream::iter(first.map(Ok)).chain(pins).boxed();
