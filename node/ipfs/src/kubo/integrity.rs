@@ -49,7 +49,7 @@ impl StoredBlocks for Kubo {
         let fetched = self.get(cid).await;
         if fetched.is_err() && self.read_stored(cid).await? == BlockState::Corrupt {
             return Err(IpfsError::rejected(
-                "Kubo keeps it until `ipfs repo verify --drop` deletes it",
+                "Kubo keeps it until an upload, or `verify` with another copy, replaces it",
             ));
         }
         fetched
