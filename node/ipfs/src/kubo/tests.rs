@@ -621,6 +621,15 @@ async fn paths_are_resolved() {
 }
 
 #[tokio::test]
+async fn content_of_a_symbolic_link_is_its_target() {
+    // dag-pb node with the UnixFS data of a link to `a`.
+    let link = content::hash::build_cid(1, content::DAG_PB, 0, 7, b"\x0a\x05\x08\x04\x12\x01a");
+    let node = kubo(&replay(&[]));
+    let read = node.cat(link.unwrap().to_string()).await.unwrap();
+    assert_eq!(read.try_collect::<Vec<_>>().await.unwrap(), ["a"]);
+}
+
+#[tokio::test]
 async fn corrupt_directory_fails_its_paths() {
     let node = scripted_kubo(|got| match got.target.split('?').next().unwrap() {
         "/api/v0/name/resolve" => plain(200, &format!(r#"{{"Path":"/ipfs/{ROOT}/sub"}}"#)),
