@@ -472,7 +472,11 @@ impl<'a> PinWalk<'a> {
             match timeout(REPLACE_TIMEOUT, self.blocks.fetch(cid)).await {
                 Ok(Ok(fetched)) => data = Some(fetched),
                 Ok(Err(error)) => damage = format!("{damage}: {error}"),
-                Err(_) => damage = format!("{damage}, and no other node sends it"),
+                // An upload of the block does not end the search of Kubo.
+                Err(_) => match self.blocks.read(&[*cid]).await.as_deref() {
+                    Ok([BlockState::Whole(stored)]) => data = Some(stored.clone()),
+                    _ => damage = format!("{damage}, and no other node sends it"),
+                },
             }
         }
         let damage = Some(damage);

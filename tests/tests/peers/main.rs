@@ -210,6 +210,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         verify::repair_kubo,
     ),
     (
+        "upload_restores_a_block_that_kubo_dropped",
+        KUBO,
+        verify::restore_dropped_block,
+    ),
+    (
         "pins_of_dead_kubo_get_other_holders",
         KUBO,
         stores::one_of_three_dies,

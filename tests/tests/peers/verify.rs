@@ -45,3 +45,20 @@ pub(crate) fn repair_kubo() {
         assert!(std::fs::read(&saved).unwrap() == data);
     });
 }
+
+pub(crate) fn restore_dropped_block() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let (peer, data) = (&cluster.peers[0], random_bytes(600_000));
+        let cid = http::add(peer.rest_port(), "", &data).await;
+        flip_stored_bit(&kubo.repo().join("blocks"), &data[300_000..300_032]);
+        // The cache of Kubo keeps the CID of the deleted block.
+        let dropped = kubo.command().args(["repo", "verify", "--drop"]).output();
+        assert!(format!("{dropped:?}").contains("1 removed"), "{dropped:?}");
+        assert_eq!(http::add(peer.rest_port(), "", &data).await, cid);
+        let read = kubo.command().args(["cat", "--offline", &cid]).output();
+        assert!(read.unwrap().stdout == data);
+    });
+}

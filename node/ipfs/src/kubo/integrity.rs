@@ -28,6 +28,8 @@ use crate::{
 const CONCURRENT_READS: usize = 4;
 /// Time for which an upload waits for the removal of a corrupt block.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(20);
+/// Part of that time for `block/rm`, which waits until all running pins of Kubo have ended.
+const BLOCK_RM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Line of `refs`.
 #[derive(Deserialize)]
@@ -49,7 +51,7 @@ impl StoredBlocks for Kubo {
         let fetched = self.get(cid).await;
         if fetched.is_err() && self.read_stored(cid).await? == BlockState::Corrupt {
             return Err(IpfsError::rejected(
-                "Kubo keeps it until an upload, or `verify` with another copy, replaces it",
+                "Kubo keeps it until an upload, a `verify` with another copy, or `ipfs repo verify --drop`",
             ));
         }
         fetched
@@ -97,15 +99,18 @@ impl Kubo {
     /// Reads an uploaded block back, because Kubo keeps an existing file. Replaces a corrupt one.
     pub(super) async fn check_stored(&self, block: Block) -> Result<(), IpfsError> {
         let cid = block.cid;
-        // The pin notices a block that a garbage collection has removed since.
-        if let BlockState::Whole(_) | BlockState::Missing = self.read_stored(&cid).await? {
-            return Ok(());
+        match self.read_stored(&cid).await? {
+            BlockState::Whole(_) => return Ok(()),
+            // Kubo skips a lost block while its cache has the CID, which the read has now ended. The pin
+            // notices a block that a garbage collection removes again.
+            BlockState::Missing => return self.send_blocks(&[block]).await,
+            BlockState::Corrupt | BlockState::Unreadable(_) => {}
         }
         let removal = async {
             let command = Command::new("block/rm").with_argument("arg", cid);
             let _ = self
                 .rpc
-                .post_json::<IgnoredAny>(command, DISCARD_TIMEOUT)
+                .post_json::<IgnoredAny>(command, BLOCK_RM_TIMEOUT)
                 .await;
             self.discard(&cid).await
         };
