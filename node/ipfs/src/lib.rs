@@ -529,9 +529,7 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
 
     /// Returns the bytes of the file at a path.
     async fn cat(&self, path: String) -> Result<IpfsStream<Bytes>, IpfsError> {
-        let source = self.client_source();
-        let root = source.resolve(&path).await?;
-        read::read_file(&source, root, (0, u64::MAX)).await
+        read::cat(&self.client_source(), &path).await
     }
 }
 

@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
         dag_pb::DagPbLink,
         list::{DirectoryReader, EntryInfo, EntryKind, entry_info},
         path::ContentPath,
-        read::FileReader,
+        read::{FileReader, ReadError},
         resolver::PathResolver,
         unixfs::Attributes,
     },
@@ -300,6 +300,21 @@ impl ReadAhead {
         let mut fetch = JoinSet::new();
         fetch.spawn(async move { source.get(&cid).await });
         fetch
+    }
+}
+
+/// Returns the bytes of the file at a path. As in Kubo, those of a symbolic link are its target.
+#[doc(hidden)]
+pub async fn cat(source: &Source, path: &str) -> Result<IpfsStream<Bytes>, IpfsError> {
+    let root = source.resolve(path).await?;
+    match read_file(source, root, (0, u64::MAX)).await {
+        Err(error) if error == IpfsError::rejected(ReadError::Symlink) => {
+            match entry_info(&root, &source.get(&root).await?)?.kind {
+                EntryKind::Symlink(target) => Ok(stream::iter([Ok(target.into())]).boxed()),
+                _ => Err(error),
+            }
+        }
+        content => content,
     }
 }
 

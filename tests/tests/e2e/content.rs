@@ -105,8 +105,10 @@ fn added_tree_is_readable_at_another_peer() {
 
             let (_, text, _) = other.ctl(&["cat", &format!("{root}/hello.txt")]);
             assert_eq!(text, "hello cluster\n");
-            let (code, text, err) = other.ctl(&["cat", &format!("{root}/sub/none")]);
-            assert_eq!((code, &*text), (0, ""), "{err}");
+            for (name, content) in [("none", ""), ("link", "../hello.txt")] {
+                let (code, text, err) = other.ctl(&["cat", &format!("{root}/sub/{name}")]);
+                assert_eq!((code, &*text), (0, content), "{err}");
+            }
             let (_, listed, _) = other.ctl(&["ls", &root]);
             assert_eq!(listed.lines().count(), 4, "{listed}");
             assert!(listed.contains(" - sub/\n"), "{listed}");

@@ -23,7 +23,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
-    content::list::{EntryKind, entry_info},
     id::{Cid, PeerId},
     pin::PinMode,
 };
@@ -40,7 +39,7 @@ use super::{
     RepoStat, Upload,
     denylist::Denylist,
     integrity::{BlockState, StoredBlocks},
-    read::read_file,
+    read,
 };
 
 pub use self::{inventory::NetworkUse, rpc::RequestDurations};
@@ -540,15 +539,6 @@ impl IpfsNode for Kubo {
     /// Checks the rules for the directories that Kubo passes. Its own `cat` would return corrupt blocks.
     async fn cat(&self, path: String) -> Result<IpfsStream<Bytes>, IpfsError> {
         self.denylist.check_forwarded(self, &path).await?;
-        let root = self.resolve(&path).await?;
-        let content = read_file(&self.block_source(), root, (0, u64::MAX)).await;
-        // As in Kubo, the content of a symbolic link is its target.
-        if content.is_err()
-            && let Ok(BlockState::Whole(block)) = self.read_stored(&root).await
-            && let Ok(EntryKind::Symlink(target)) = entry_info(&root, &block).map(|info| info.kind)
-        {
-            return Ok(stream::iter([Ok(target.into())]).boxed());
-        }
-        content
+        read::cat(&self.block_source(), &path).await
     }
 }

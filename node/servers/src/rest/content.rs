@@ -96,11 +96,7 @@ pub(super) async fn list(request: ApiRequest) -> Result<Response, ApiError> {
 pub(super) async fn read(request: ApiRequest) -> Result<Response, ApiError> {
     let path = path(&request).await?;
     let content = match request.cluster.is_limited() {
-        true => {
-            let source = request.cluster.content_source(&path).await?;
-            async { read::read_file(&source, source.resolve(&path).await?, (0, u64::MAX)).await }
-                .await
-        }
+        true => read::cat(&request.cluster.content_source(&path).await?, &path).await,
         false => request.cluster.ipfs().cat(path.clone()).await,
     };
     let content = match content {
