@@ -99,19 +99,18 @@ impl Kubo {
     /// Reads an uploaded block back, because Kubo keeps an existing file. Replaces a corrupt one.
     pub(super) async fn check_stored(&self, block: Block) -> Result<(), IpfsError> {
         let cid = block.cid;
-        match self.read_stored(&cid).await? {
+        let rm_timeout = match self.read_stored(&cid).await? {
             BlockState::Whole(_) => return Ok(()),
             // Kubo skips a lost block while its cache has the CID, which the read has now ended. The pin
             // notices a block that a garbage collection removes again.
             BlockState::Missing => return self.send_blocks(&[block]).await,
-            BlockState::Corrupt | BlockState::Unreadable(_) => {}
-        }
+            BlockState::Corrupt => BLOCK_RM_TIMEOUT,
+            // Only `block/rm` removes it.
+            BlockState::Unreadable(_) => DISCARD_TIMEOUT,
+        };
         let removal = async {
             let command = Command::new("block/rm").with_argument("arg", cid);
-            let _ = self
-                .rpc
-                .post_json::<IgnoredAny>(command, BLOCK_RM_TIMEOUT)
-                .await;
+            let _ = self.rpc.post_json::<IgnoredAny>(command, rm_timeout).await;
             self.discard(&cid).await
         };
         let _ = timeout(DISCARD_TIMEOUT, removal).await;
