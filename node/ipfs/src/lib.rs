@@ -354,6 +354,12 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         Ok(OwnData::default())
     }
 
+    /// Returns whether the node hashes the stored blocks that it gives to its own clients.
+    #[doc(hidden)]
+    async fn hashes_reads(&self) -> Result<bool, IpfsError> {
+        Ok(true)
+    }
+
     /// Returns whether the node knows of damage that it has not repaired yet.
     #[doc(hidden)]
     fn has_damage(&self) -> bool {

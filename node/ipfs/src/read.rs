@@ -55,6 +55,11 @@ pub(super) async fn resolve(
     path: &str,
 ) -> Result<Cid, IpfsError> {
     let rest = follow(source, PathResolver::new(ContentPath::parse(path)?)).await?;
+    last_block(path, &rest)
+}
+
+/// Returns the block at the end of a followed path.
+pub(super) fn last_block(path: &str, rest: &ContentPath) -> Result<Cid, IpfsError> {
     match rest.segments.is_empty() {
         true => Ok(rest.root),
         false => Err(IpfsError::Rejected(format!(
@@ -78,13 +83,24 @@ pub async fn follow_block(
     source: &(impl BlockSource + ?Sized),
     resolver: &mut PathResolver,
 ) -> Result<Option<Block>, IpfsError> {
+    let block = next_on_path(source, resolver).await?;
+    if let Some(block) = &block {
+        resolver.push_block(&block.data)?;
+    }
+    Ok(block)
+}
+
+/// Returns the block that the resolver needs next.
+pub(super) async fn next_on_path(
+    source: &(impl BlockSource + ?Sized),
+    resolver: &PathResolver,
+) -> Result<Option<Block>, IpfsError> {
     let Some(cid) = resolver.next_block() else {
         return Ok(None);
     };
     // A rule can start at any node.
     source.check_path(resolver.rest())?;
     let data = source.get(&cid).await?;
-    resolver.push_block(&data)?;
     Ok(Some(Block { cid, data }))
 }
 
@@ -303,18 +319,46 @@ impl ReadAhead {
     }
 }
 
-/// Returns the bytes of the file at a path. As in Kubo, those of a symbolic link are its target.
+/// Returns the bytes of the file or symbolic link at a path.
 #[doc(hidden)]
 pub async fn cat(source: &Source, path: &str) -> Result<IpfsStream<Bytes>, IpfsError> {
-    let root = source.resolve(path).await?;
-    match read_file(source, root, (0, u64::MAX)).await {
+    cat_range(source, source.resolve(path).await?, (0, u64::MAX)).await
+}
+
+/// Like [`read_file`], but also accepts a symbolic link.
+#[doc(hidden)]
+pub async fn cat_range(
+    source: &Source,
+    root: Cid,
+    (offset, length): (u64, u64),
+) -> Result<IpfsStream<Bytes>, IpfsError> {
+    match read_file(source, root, (offset, length)).await {
         Err(error) if error == IpfsError::rejected(ReadError::Symlink) => {
-            match entry_info(&root, &source.get(&root).await?)?.kind {
-                EntryKind::Symlink(target) => Ok(stream::iter([Ok(target.into())]).boxed()),
-                _ => Err(error),
-            }
+            let (size, bytes) = size_and_link_bytes(source, root).await?;
+            let [start, end] = [offset, offset.saturating_add(length)].map(|n| n.min(size));
+            let bytes = bytes.ok_or(error)?.slice(start as usize..end as usize);
+            Ok(stream::iter([Ok(bytes)]).boxed())
         }
         content => content,
+    }
+}
+
+/// Returns the number of the bytes that [`cat`] returns.
+#[doc(hidden)]
+pub async fn cat_size(source: &Source, root: Cid) -> Result<u64, IpfsError> {
+    Ok(size_and_link_bytes(source, root).await?.0)
+}
+
+/// As in Kubo, the bytes of a symbolic link are its target.
+async fn size_and_link_bytes(
+    source: &Source,
+    root: Cid,
+) -> Result<(u64, Option<Bytes>), IpfsError> {
+    let info = entry_info(&root, &source.get(&root).await?)?;
+    match info.kind {
+        EntryKind::File => Ok((info.size, None)),
+        EntryKind::Directory => Err(IpfsError::rejected(ReadError::Directory)),
+        EntryKind::Symlink(target) => Ok((target.len() as u64, Some(target.into()))),
     }
 }
 

@@ -456,6 +456,8 @@ pub enum ProblemCode {
     NotReplicated,
     /// Pins that had their minimum of copies have fewer now, although their peers are up.
     PinsBelowMinimum,
+    /// The Kubo node of a peer does not hash the blocks that `ipfs cat` and other commands read.
+    ReadsUnhashed,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -463,7 +465,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 43] = [
+    pub const ALL: [Self; 44] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -507,6 +509,7 @@ impl ProblemCode {
         Self::FolderIncomplete,
         Self::NotReplicated,
         Self::PinsBelowMinimum,
+        Self::ReadsUnhashed,
     ];
 
     /// Returns the name in the API.
@@ -554,6 +557,7 @@ impl ProblemCode {
             Self::IgnoredKey => "ignored_key",
             Self::Notifications => "notifications",
             Self::PinsBelowMinimum => "pins_below_minimum",
+            Self::ReadsUnhashed => "reads_unhashed",
             Self::StatusUnknown => "status_unknown",
             Self::VerificationOverdue => "verification_overdue",
             Self::Unknown => "unknown",

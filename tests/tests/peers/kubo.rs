@@ -41,6 +41,14 @@ impl KuboDaemon {
         Self::start(|config| config["Routing"]["Type"] = json!("none"))
     }
 
+    /// Starts a node without connections that hashes each block it reads.
+    pub(crate) fn hashing() -> Self {
+        Self::start(|config| {
+            config["Routing"]["Type"] = json!("none");
+            config["Datastore"]["HashOnRead"] = json!(true);
+        })
+    }
+
     /// Starts a node without connections, with its RPC at this address.
     pub(crate) fn at(address: &str) -> Self {
         Self::start(|config| {

@@ -214,6 +214,12 @@ const TESTS: &[(&str, &str, fn())] = &[
         KUBO,
         verify::restore_dropped_block,
     ),
+    ("paths_through_kubo_are_hashed", KUBO, verify::hash_paths),
+    (
+        "kubo_that_hashes_no_reads_is_reported",
+        KUBO,
+        verify::report_unhashed_reads,
+    ),
     (
         "pins_of_dead_kubo_get_other_holders",
         KUBO,

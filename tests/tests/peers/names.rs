@@ -274,6 +274,9 @@ async fn assert_all_forms_are_checked(
         let text = post(command).await;
         assert!(text.contains(expected), "{command}: {text}");
     }
+    let name = node.run(&["name", "publish", "-Q", "--allow-offline", &by_position]);
+    let (_, out, error) = peer.ctl(&["pin", "add", &format!("/ipns/{name}")]);
+    assert!((out + &error).contains("denied by"), "{error}");
     assert!(peer.ctl(&["cat", &by_position]).2.contains("denied by"));
     assert_eq!(peer.ctl(&["deny", "check", &by_position]).0, 4);
     assert_eq!(post("files/rm?arg=/a").await, "");

@@ -1,5 +1,6 @@
 //! A bit flips in a block of Kubo, which serves the block without a check.
 
+use ipfs_cluster_ipfs::BlockSource;
 use ipfs_cluster_tests::{Cluster, Setup, corrupt::flip_stored_bit, http, random_bytes, run_test};
 
 use crate::kubo::KuboDaemon;
@@ -60,5 +61,75 @@ pub(crate) fn restore_dropped_block() {
         assert_eq!(http::add(peer.rest_port(), "", &data).await, cid);
         let read = kubo.command().args(["cat", "--offline", &cid]).output();
         assert!(read.unwrap().stdout == data);
+    });
+}
+
+pub(crate) fn hash_paths() {
+    run_test(async {
+        let (kubo, dir) = (KuboDaemon::offline(), tempfile::tempdir().unwrap());
+        let file = dir.path().join("name-of-the-entry");
+        let path = file.to_str().unwrap();
+        std::fs::write(&file, "text").unwrap();
+        let entry = kubo.run(&["add", "-Q", "--cid-version=1", path]);
+        let directory = kubo.run(&["add", "-Qw", "--cid-version=1", path]);
+        // Most entries are in the inner blocks of this directory.
+        for n in 0..200 {
+            std::fs::write(dir.path().join(n.to_string()), "").unwrap();
+        }
+        let options = "add -Qr --cid-version=1 --max-directory-links=2 --max-hamt-fanout=8";
+        let all = options.split(' ').chain(dir.path().to_str());
+        let sharded = kubo.run(&Vec::from_iter(all));
+        let encoded = kubo.run(&["cid", "format", "-b", "base64url", &directory]);
+        let signatures = [serde_json::json!({"protected": "e30", "signature": "AA"})];
+        let signed = serde_json::json!({"payload": &encoded[1..], "signatures": signatures});
+        std::fs::write(&file, signed.to_string()).unwrap();
+        let signed = kubo.run(&["dag", "put", "--store-codec=dag-jose", path]);
+        let field = format!("/ipld/{directory}/Links/0/Hash");
+        let name = kubo.run(&["name", "publish", "-Q", "--allow-offline", &field]);
+        let paths = [
+            format!("/ipfs/{directory}/name-of-the-entry"),
+            format!("/ipfs/{sharded}/name-of-the-entry"),
+            format!("/ipns/{name}"),
+            format!("/ipfs/{signed}/link/name-of-the-entry"),
+            format!("/ipld/{signed}/link/Links/0/Hash"),
+            field,
+        ];
+        let node = kubo.client();
+        for path in &paths {
+            assert_eq!(node.resolve(path).await.unwrap().to_string(), entry);
+        }
+        let inside = node.resolve(&format!("/ipfs/{signed}/signatures")).await;
+        assert!(inside.unwrap_err().to_string().contains("value within"));
+
+        flip_stored_bit(&kubo.repo().join("blocks"), b"name-of-the-entry");
+        for path in &paths {
+            let error = node.resolve(path).await.unwrap_err().to_string();
+            assert!(error.contains("does not match its hash"), "{path}: {error}");
+        }
+    });
+}
+
+pub(crate) fn report_unhashed_reads() {
+    run_test(async {
+        let nodes = [KuboDaemon::offline(), KuboDaemon::hashing()];
+        let address = |n: usize| format!("/ip4/127.0.0.1/tcp/{}", nodes[n].api_port());
+        let setup = Setup::with_peers(2).with_ipfs_node(0, &address(0));
+        let cluster = Cluster::start(setup.with_ipfs_node(1, &address(1))).await;
+        let (peer, data) = (&cluster.peers[1], random_bytes(1000));
+        let cid = http::add(peer.rest_port(), "replication=2", &data).await;
+        let step = "Datastore.HashOnRead true";
+        let overview = peer.wait_for_ctl(&["overview"], step).await;
+        assert_eq!(overview.matches(step).count(), 1, "{overview}");
+
+        // The setting protects the clients of the proxy, and the repair still works.
+        flip_stored_bit(&nodes[1].repo().join("blocks"), &data[..32]);
+        let proxy = format!("--api=/ip4/127.0.0.1/tcp/{}", peer.proxy_port());
+        let cat = || nodes[1].command().args([&proxy, "cat", &cid]).output();
+        let failed = cat().unwrap();
+        assert!(!failed.status.success() && failed.stdout.is_empty());
+        let (_, out, err) = peer.ctl(&["cat", &cid]);
+        assert!((out + &err).contains("ipfs-cluster-ctl verify"), "{err}");
+        assert_eq!(peer.ctl(&["verify", &cid]).0, 0);
+        assert!(cat().unwrap().stdout == data);
     });
 }

@@ -17,7 +17,7 @@ use std::{future::pending, sync::Arc};
 
 use ipfs_cluster_protocol::{
     api::error::truncate_for_error,
-    content::{DAG_PB, dag_pb::DagPbNode, path::ContentPath, resolver::PathResolver},
+    content::{Block, DAG_PB, dag_pb::DagPbNode, path::ContentPath, resolver::PathResolver},
     deny::DeniedHashes,
     id::{Cid, PeerId},
 };
@@ -25,6 +25,7 @@ use tokio::sync::watch;
 
 use crate::{BlockSource, IpfsError, read};
 
+pub(crate) use self::subject::is_ipld;
 pub use self::{
     rules::RuleList,
     subject::{Subject, clean_path, format_rule, former_rules, is_page, parse_rule},
@@ -130,7 +131,7 @@ impl Denylist {
             return Ok(());
         };
         self.check(&subject)?;
-        let is_ipld = path.split('/').any(|name| name == "ipld");
+        let is_ipld = is_ipld(path);
         // Kubo would resolve the whole path without showing the directories on the way.
         let path = match subject.name() {
             Some(name) => format!("{}{}", source.resolve(&name).await?, subject.path()),
@@ -183,13 +184,22 @@ impl Denylist {
                 return Ok(resolver.rest().clone());
             };
             let is_field = is_ipld || resolver.rest().segments.len() + 1 < before;
-            if is_position && is_field && block.cid.0.codec() == DAG_PB && !self.is_empty() {
-                self.check_cid(&resolver.rest().root)?;
-                let links = DagPbNode::decode(&block.data).map(|node| node.links);
-                if links.is_ok_and(|links| links.iter().any(|link| !link.name.is_empty())) {
-                    return Err(IpfsError::rejected(ENTRY_BY_POSITION));
-                }
+            if is_position && is_field {
+                self.check_position(&block, &resolver.rest().root)?;
             }
+        }
+    }
+
+    /// Checks the step from a block to `target` through `Links/N/Hash`.
+    pub(crate) fn check_position(&self, block: &Block, target: &Cid) -> Result<(), IpfsError> {
+        if block.cid.0.codec() != DAG_PB || self.is_empty() {
+            return Ok(());
+        }
+        self.check_cid(target)?;
+        let links = DagPbNode::decode(&block.data).map(|node| node.links);
+        match links.is_ok_and(|links| links.iter().any(|link| !link.name.is_empty())) {
+            true => Err(IpfsError::rejected(ENTRY_BY_POSITION)),
+            false => Ok(()),
         }
     }
 

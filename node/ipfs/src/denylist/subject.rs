@@ -86,6 +86,11 @@ fn clean_names(path: &str) -> Vec<&str> {
     names
 }
 
+/// Returns whether Kubo reads the names of a path as fields, also in a directory.
+pub(crate) fn is_ipld(path: &str) -> bool {
+    clean_names(path).first() == Some(&"ipld")
+}
+
 /// Parses a domain. A DNSLink can have a name that is invalid for a host, such as one with `_`.
 fn parse_domain(text: &str) -> Result<String, String> {
     let is_dns_name = text

@@ -1,16 +1,16 @@
-//! Uploads blocks with `block/put`, reads them with `block/get`, and resolves paths.
+//! Uploads blocks with `block/put`, and reads them with `block/get`.
 
-use futures::{FutureExt, StreamExt, TryStreamExt, future::try_join, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use bytes::{BufMut, Bytes, BytesMut};
 use ipfs_cluster_protocol::{
+    api::{error::truncate_for_error, time::format_go_duration},
     content::{
         self, Block,
         hash::{HashFunction, VerifyError, inline_data, verify},
         path::ContentPath,
-        resolver::PathResolver,
     },
     id::Cid,
     limits::{BLOCK_BYTES_MAX, BLOCK_PUT_BLOCKS_MAX},
@@ -19,7 +19,7 @@ use ipfs_cluster_runtime::http::full_body;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::{Kubo, rpc::Command};
+use super::{Kubo, integrity::state_in_error, rpc::Command};
 use crate::{BlockSource, IpfsError, Upload, denylist::Subject, integrity::BlockState};
 
 /// Size in bytes of the blocks in a `block/put`, above which no further block is added.
@@ -33,12 +33,6 @@ const CONCURRENT_CHECKS: usize = 8;
 struct BlockPutLine {
     #[serde(rename = "Key")]
     key: String,
-}
-
-#[derive(Deserialize)]
-struct ResolveResponse {
-    #[serde(rename = "Path")]
-    path: String,
 }
 
 /// Options of `block/put`, from which Kubo computes the CID. The version does not matter, because
@@ -109,7 +103,11 @@ impl BlockSource for Kubo {
         }
         let timeout = self.timeouts.request;
         let command = Command::new("block/get").with_argument("arg", cid);
-        let response = self.rpc.post(command, timeout).await?;
+        let response = self.rpc.post(command, timeout).await;
+        let response = response.map_err(|error| match state_in_error(&error) {
+            Some(BlockState::Corrupt) => corrupt(*cid),
+            _ => error,
+        })?;
         let block = response.bytes(BLOCK_BYTES_MAX, timeout).await?;
         match verify(cid, &block) {
             Ok(()) => Ok(block),
@@ -122,26 +120,16 @@ impl BlockSource for Kubo {
         self.denylist.check(&Subject::of_path(path))
     }
 
-    /// Resolves a path on the node, which also knows IPNS names and further codecs.
+    /// Also knows the IPNS names and the further codecs of the node.
     async fn resolve(&self, path: &str) -> Result<Cid, IpfsError> {
         self.denylist.check_resolution(path)?;
-        if let Some(cid) = as_cid(path) {
-            return Ok(cid);
-        }
-        // A corrupt link would keep Kubo searching, so the check does not wait for it.
-        let resolving = self.resolve_unhashed(path).map(Ok);
-        let (is_checked, resolved) = try_join(self.check_stored_path(path), resolving).await?;
-        if !is_checked && resolved.is_ok() {
-            // Kubo has fetched the missing directories by now.
-            self.check_stored_path(path).await?;
-        }
-        resolved
+        let limit = self.timeouts.request;
+        let resolved = tokio::time::timeout(limit, self.resolve_path(path)).await;
+        resolved.map_err(|_| {
+            let (path, limit) = (truncate_for_error(path), format_go_duration(limit));
+            IpfsError::Unreachable(format!("the IPFS node did not resolve {path} in {limit}"))
+        })?
     }
-}
-
-fn as_cid(path: &str) -> Option<Cid> {
-    let path = ContentPath::parse(path).ok()?;
-    path.segments.is_empty().then_some(path.root)
 }
 
 fn corrupt(cid: Cid) -> IpfsError {
@@ -152,43 +140,6 @@ fn corrupt(cid: Cid) -> IpfsError {
 }
 
 impl Kubo {
-    async fn resolve_unhashed(&self, path: &str) -> Result<Cid, IpfsError> {
-        let command = Command::new("resolve").with_argument("arg", path);
-        let response: ResolveResponse = self.rpc.post_json(command, self.timeouts.request).await?;
-        as_cid(&response.path).ok_or_else(|| {
-            let target = response.path;
-            IpfsError::Rejected(format!("{path} resolves to {target}, which is not a block"))
-        })
-    }
-
-    /// Replaces the IPNS name in a path with its target. Kubo reads no directory for this.
-    async fn content_path(&self, path: &str) -> Option<ContentPath> {
-        let mut path = Subject::parse(path).ok()?.to_path();
-        if path.starts_with("/ipns/") {
-            let command = Command::new("name/resolve").with_argument("arg", &path);
-            let response = self.rpc.post_json(command, self.timeouts.request).await;
-            ResolveResponse { path } = response.ok()?;
-        }
-        ContentPath::parse(&path).ok()
-    }
-
-    /// Fails if a stored directory on a path is corrupt. Returns whether all of them were whole. Kubo
-    /// reports the other faults of the path.
-    async fn check_stored_path(&self, path: &str) -> Result<bool, IpfsError> {
-        let Some(path) = self.content_path(path).await else {
-            return Ok(false);
-        };
-        let mut resolver = PathResolver::new(path).with_fields();
-        while let Some(cid) = resolver.next_block() {
-            match self.read_stored(&cid).await {
-                Ok(BlockState::Whole(block)) if resolver.push_block(&block).is_ok() => {}
-                Ok(BlockState::Corrupt) => return Err(corrupt(cid)),
-                _ => return Ok(false),
-            }
-        }
-        Ok(true)
-    }
-
     pub(super) async fn send_blocks(&self, blocks: &[Block]) -> Result<(), IpfsError> {
         let mut rest = blocks;
         while let Some(first) = rest.first() {

@@ -1,6 +1,6 @@
 //! Reads the blocks on the disk of Kubo, and replaces corrupt ones.
 //!
-//! Kubo returns a stored block without hashing it, ignores a new copy of the block, and refuses to
+//! By default, Kubo returns a stored block without hashing it. It ignores a new copy of the block, and refuses to
 //! remove a pinned block. Only `repo/verify` removes it, after a read of the whole repository.
 
 use async_trait::async_trait;
@@ -26,10 +26,10 @@ use crate::{
 
 /// Number of concurrent requests for one read.
 const CONCURRENT_READS: usize = 4;
-/// Time for which an upload waits for the removal of a corrupt block.
+/// Time for which an upload waits for the removal of a damaged block.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(20);
-/// Part of that time for `block/rm`, which waits until all running pins of Kubo have ended.
-const BLOCK_RM_TIMEOUT: Duration = Duration::from_secs(2);
+/// Part of that time for `block/rm` of a corrupt block. The command waits for all running pins of Kubo.
+const CORRUPT_RM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Line of `refs`.
 #[derive(Deserialize)]
@@ -96,32 +96,42 @@ impl StoredBlocks for Kubo {
 }
 
 impl Kubo {
-    /// Reads an uploaded block back, because Kubo keeps an existing file. Replaces a corrupt one.
+    /// Reads an uploaded block back, because Kubo keeps an existing file. Replaces a corrupt or lost one.
     pub(super) async fn check_stored(&self, block: Block) -> Result<(), IpfsError> {
         let cid = block.cid;
-        let rm_timeout = match self.read_stored(&cid).await? {
+        let before = self.read_stored(&cid).await?;
+        match before {
             BlockState::Whole(_) => return Ok(()),
-            // Kubo skips a lost block while its cache has the CID, which the read has now ended. The pin
-            // notices a block that a garbage collection removes again.
-            BlockState::Missing => return self.send_blocks(&[block]).await,
-            BlockState::Corrupt => BLOCK_RM_TIMEOUT,
-            // Only `block/rm` removes it.
-            BlockState::Unreadable(_) => DISCARD_TIMEOUT,
-        };
+            // Kubo skips a lost block while its cache has the CID, which the read has now ended.
+            BlockState::Missing => {}
+            BlockState::Corrupt => self.remove_damaged(&cid, CORRUPT_RM_TIMEOUT).await,
+            // `discard` leaves such a block alone.
+            BlockState::Unreadable(_) => self.remove_damaged(&cid, DISCARD_TIMEOUT).await,
+        }
+        self.write_check.observe(self.send_blocks(&[block]).await)?;
+        match self.read_stored(&cid).await? {
+            BlockState::Whole(_) if before == BlockState::Missing => Ok(()),
+            BlockState::Whole(_) => {
+                tracing::warn!(%cid, "replaced corrupt block");
+                Ok(())
+            }
+            BlockState::Missing => Err(IpfsError::Rejected(format!(
+                "Kubo did not keep block {cid}; upload again when its garbage collection has ended, or restart it"
+            ))),
+            _ => Err(IpfsError::Rejected(format!(
+                "Kubo keeps a damaged copy of block {cid}; run `ipfs repo verify --drop`, then upload again"
+            ))),
+        }
+    }
+
+    /// Tries to remove a block, first with `block/rm`.
+    async fn remove_damaged(&self, cid: &Cid, rm_timeout: Duration) {
         let removal = async {
             let command = Command::new("block/rm").with_argument("arg", cid);
             let _ = self.rpc.post_json::<IgnoredAny>(command, rm_timeout).await;
-            self.discard(&cid).await
+            self.discard(cid).await
         };
         let _ = timeout(DISCARD_TIMEOUT, removal).await;
-        self.send_blocks(&[block]).await?;
-        let BlockState::Whole(_) = self.read_stored(&cid).await? else {
-            return Err(IpfsError::Rejected(format!(
-                "Kubo keeps a damaged copy of block {cid}; run `ipfs repo verify --drop`, then upload again"
-            )));
-        };
-        tracing::warn!(%cid, "replaced corrupt block");
-        Ok(())
     }
 
     pub(super) async fn read_stored(&self, cid: &Cid) -> Result<BlockState, IpfsError> {
@@ -153,7 +163,7 @@ impl Kubo {
 
 /// Returns what an error of `block/get` says about the block. Most errors say nothing, for example
 /// the refusal of a proxy.
-fn state_in_error(error: &IpfsError) -> Option<BlockState> {
+pub(super) fn state_in_error(error: &IpfsError) -> Option<BlockState> {
     let IpfsError::Rejected(text) = error else {
         return None;
     };

@@ -150,10 +150,14 @@ impl Kubo {
             .map(str::to_owned))
     }
 
+    pub(super) async fn config(&self) -> Result<Value, IpfsError> {
+        let command = Command::new("config/show");
+        self.rpc.post_json(command, self.timeouts.request).await
+    }
+
     /// Returns how the node uses the public network.
     pub async fn network_use(&self) -> Result<NetworkUse, IpfsError> {
-        let command = Command::new("config/show");
-        let config: Value = self.rpc.post_json(command, self.timeouts.request).await?;
+        let config = self.config().await?;
         // An offline node rejects the request.
         let peers = self.swarm_peers().await.map_or(0, |peers| peers.len());
         Ok(NetworkUse::of(&config, peers))

@@ -7,6 +7,7 @@ mod blocks;
 mod capacity;
 mod integrity;
 mod inventory;
+mod paths;
 mod records;
 mod rpc;
 #[cfg(test)]
@@ -522,6 +523,11 @@ impl IpfsNode for Kubo {
 
     async fn own_data(&self) -> Result<crate::OwnData, IpfsError> {
         self.files_and_keys().await
+    }
+
+    /// Reads the setting that Kubo applies at its start.
+    async fn hashes_reads(&self) -> Result<bool, IpfsError> {
+        Ok(self.config().await?["Datastore"]["HashOnRead"] == true)
     }
 
     fn denylist(&self) -> &Denylist {

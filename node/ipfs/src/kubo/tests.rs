@@ -68,6 +68,11 @@ fn cid(text: &str) -> Cid {
     text.parse().unwrap()
 }
 
+/// Returns the CID that contains this dag-pb node.
+fn inline_node(node: &[u8]) -> Cid {
+    content::hash::build_cid(1, content::DAG_PB, 0, node.len(), node).unwrap()
+}
+
 fn request(mode: PinMode) -> NodePinRequest {
     NodePinRequest::new(cid(ROOT), mode, "")
 }
@@ -387,14 +392,15 @@ async fn error_texts_match_go_cluster() {
              pin: QmT78zSuBmuS4z925WZfrqQ1qHaJ56DQaTfyMUF7F8ff5o already pinned recursively"
         )
     );
+    let directory = inline_node(b"\x0a\x02\x08\x01");
     let error = node
-        .resolve(&format!("/ipfs/{ROOT}/nope"))
+        .resolve(&format!("/ipfs/{directory}/nope"))
         .await
         .unwrap_err();
     assert_eq!(
         error.to_string(),
         format!(
-            "IPFS error (resolve?arg=%2Fipfs%2F{ROOT}%2Fnope). Code: 500. Message: \
+            "IPFS error (resolve?arg=%2Fipfs%2F{directory}%2Fnope). Code: 500. Message: \
              no link named \"nope\" under {ROOT}"
         )
     );
@@ -599,16 +605,10 @@ async fn block_get_rejects_mismatched_data() {
 }
 
 #[tokio::test]
-async fn paths_are_resolved() {
-    let server = replay(&[("resolve", "resolve")]);
-    let found = kubo(&server)
-        .resolve(&format!("/ipfs/{ROOT}/sub"))
-        .await
-        .unwrap();
-    assert_eq!(
-        found,
-        cid("bafybeidc4fah2ftcatmth7zog2ftx2jj2v55h6j6xkqzbxk5unehtwnjvu")
-    );
+async fn path_needs_its_directories() {
+    let node = kubo(&replay(&[("resolve", "resolve")]));
+    let error = node.resolve(&format!("/ipfs/{ROOT}/sub")).await;
+    assert!(error.unwrap_err().to_string().contains("block/get"));
     let server = replay(&[]);
     assert_eq!(
         kubo(&server)
@@ -622,11 +622,29 @@ async fn paths_are_resolved() {
 
 #[tokio::test]
 async fn content_of_a_symbolic_link_is_its_target() {
-    // dag-pb node with the UnixFS data of a link to `a`.
-    let link = content::hash::build_cid(1, content::DAG_PB, 0, 7, b"\x0a\x05\x08\x04\x12\x01a");
+    // UnixFS data of a link to `abc`.
+    let link = inline_node(b"\x0a\x07\x08\x04\x12\x03abc");
     let node = kubo(&replay(&[]));
-    let read = node.cat(link.unwrap().to_string()).await.unwrap();
-    assert_eq!(read.try_collect::<Vec<_>>().await.unwrap(), ["a"]);
+    let read = node.cat(link.to_string()).await.unwrap();
+    assert_eq!(read.try_collect::<Vec<_>>().await.unwrap(), ["abc"]);
+    let source = node.block_source();
+    assert_eq!(read::cat_size(&source, link).await, Ok(3));
+    for (range, bytes) in [((1, 1), "b"), ((1, u64::MAX), "bc"), ((9, 1), "")] {
+        let read = read::cat_range(&source, link, range).await.unwrap();
+        assert_eq!(read.try_collect::<Vec<_>>().await.unwrap(), [bytes]);
+    }
+}
+
+#[tokio::test]
+async fn upload_fails_if_kubo_does_not_keep_a_block() {
+    let cid = content::hash::build_cid(1, content::RAW, 0x12, 32, b"a").unwrap();
+    let node = scripted_kubo(move |got| match got.target.contains("block/put") {
+        true => plain(200, &format!(r#"{{"Key":"{cid}"}}"#)),
+        false => plain(500, r#"{"Message":"block was not found locally"}"#),
+    });
+    let data = Bytes::from("a");
+    let error = node.block_put(vec![Block { cid, data }]).await.unwrap_err();
+    assert!(error.to_string().contains("did not keep"), "{error}");
 }
 
 #[tokio::test]

@@ -18,11 +18,7 @@ use ipfs_cluster_protocol::{
         content::{ContentEntry, ContentKind},
         time::Time,
     },
-    content::{
-        RAW, car,
-        dag_pb::DagPbLink,
-        list::{EntryKind, entry_info},
-    },
+    content::{RAW, car, dag_pb::DagPbLink},
     id::Cid,
 };
 use serde::Serialize;
@@ -237,33 +233,19 @@ pub(super) async fn cat(content: Content, request: IpfsRequest) -> Result<Respon
             break;
         }
         let root = source.resolve(&parse_path(argument)?).await?;
-        let info = entry_info(&root, &source.get(&root).await?).map_err(IpfsError::from)?;
-        // As in Kubo, the content of a symbolic link is its target.
-        let (size, target) = match info.kind {
-            EntryKind::File => (info.size, None),
-            EntryKind::Directory => {
-                return Err(ApiError::internal("this dag node is a directory"));
-            }
-            EntryKind::Symlink(target) => (target.len() as u64, Some(Bytes::from(target))),
-        };
+        let size = read::cat_size(&source, root).await?;
         let Some(available) = size.checked_sub(offset).filter(|n| *n > 0) else {
             offset -= size;
             continue;
         };
         let selected = remaining.map_or(available, |max| max.min(available));
-        let target = target.map(|all| all.slice(offset as usize..(offset + selected) as usize));
-        files.push((root, target, (offset, remaining.unwrap_or(u64::MAX))));
+        files.push((root, (offset, remaining.unwrap_or(u64::MAX))));
         (offset, remaining) = (0, remaining.map(|max| max - selected));
         length += selected;
     }
-    let contents = stream::iter(files).then(move |(root, target, range)| {
+    let contents = stream::iter(files).then(move |(root, range)| {
         let source = source.clone();
-        async move {
-            match target {
-                Some(target) => Ok(stream::iter([Ok(target)]).boxed()),
-                None => read::read_file(&source, root, range).await,
-            }
-        }
+        async move { read::cat_range(&source, root, range).await }
     });
     let mut response = file("text/plain", contents.try_flatten().boxed());
     let headers = response.headers_mut();

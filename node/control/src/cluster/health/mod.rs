@@ -13,6 +13,7 @@ mod problems;
 pub(super) mod replicas;
 mod shards;
 pub(super) mod stalls;
+mod unhashed;
 mod unreplicated;
 
 use std::{cmp::Reverse, sync::atomic::Ordering, time::Duration};

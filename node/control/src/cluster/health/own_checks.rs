@@ -69,6 +69,7 @@ impl Cluster {
                 self.check_progress(),
                 self.check_shards(),
                 Box::pin(self.check_unreplicated()),
+                self.check_unhashed(),
                 self.salvage_dropped_pins(),
                 Box::pin(self.hand_over_trash()),
             );

@@ -349,6 +349,7 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         | ProblemCode::StoreLoading
         | ProblemCode::WritesInterrupted
         | ProblemCode::NotReplicated
+        | ProblemCode::ReadsUnhashed
         | ProblemCode::Notifications => {
             let own = crate::monitor::OwnProblem::new(Severity::Warning, String::new(), "check it");
             s.members[0].report.problems.insert(code, own);
