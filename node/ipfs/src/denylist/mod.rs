@@ -25,10 +25,9 @@ use tokio::sync::watch;
 
 use crate::{BlockSource, IpfsError, read};
 
-pub(crate) use self::subject::is_ipld;
 pub use self::{
     rules::RuleList,
-    subject::{Subject, clean_path, format_rule, former_rules, is_page, parse_rule},
+    subject::{Subject, clean_path, format_rule, former_rules, is_ipld, is_page, parse_rule},
 };
 
 /// Text of the error for a path that selects an entry of a directory by its position.
@@ -132,7 +131,6 @@ impl Denylist {
         };
         self.check(&subject)?;
         let is_ipld = is_ipld(path);
-        // Kubo would resolve the whole path without showing the directories on the way.
         let path = match subject.name() {
             Some(name) => format!("{}{}", source.resolve(&name).await?, subject.path()),
             None => subject.to_path(),

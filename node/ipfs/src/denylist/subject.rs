@@ -87,7 +87,9 @@ fn clean_names(path: &str) -> Vec<&str> {
 }
 
 /// Returns whether Kubo reads the names of a path as fields, also in a directory.
-pub(crate) fn is_ipld(path: &str) -> bool {
+#[doc(hidden)]
+#[must_use]
+pub fn is_ipld(path: &str) -> bool {
     clean_names(path).first() == Some(&"ipld")
 }
 

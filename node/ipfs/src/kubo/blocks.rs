@@ -120,7 +120,7 @@ impl BlockSource for Kubo {
         self.denylist.check(&Subject::of_path(path))
     }
 
-    /// Also knows the IPNS names and the further codecs of the node.
+    /// Resolves a path, which can have the IPNS names and the further codecs of the node.
     async fn resolve(&self, path: &str) -> Result<Cid, IpfsError> {
         self.denylist.check_resolution(path)?;
         let limit = self.timeouts.request;

@@ -105,7 +105,7 @@ impl Kubo {
             // Kubo skips a lost block while its cache has the CID, which the read has now ended.
             BlockState::Missing => {}
             BlockState::Corrupt => self.remove_damaged(&cid, CORRUPT_RM_TIMEOUT).await,
-            // `discard` leaves such a block alone.
+            // `discard` does not remove such a block.
             BlockState::Unreadable(_) => self.remove_damaged(&cid, DISCARD_TIMEOUT).await,
         }
         self.write_check.observe(self.send_blocks(&[block]).await)?;

@@ -542,7 +542,7 @@ impl IpfsNode for Kubo {
         Vec::from_iter(self.get_record(name).await)
     }
 
-    /// Checks the rules for the directories that Kubo passes. Its own `cat` would return corrupt blocks.
+    /// Refuses the further codecs of Kubo while rules exist, because they can have several names for one link.
     async fn cat(&self, path: String) -> Result<IpfsStream<Bytes>, IpfsError> {
         self.denylist.check_forwarded(self, &path).await?;
         read::cat(&self.block_source(), &path).await

@@ -1,14 +1,11 @@
 //! Resolves paths with the blocks of Kubo.
 //!
+//! The peer follows the codecs that it knows. Kubo takes the other steps, each within one block.
+//!
 //! **Invariant:** each block on a path has matched its hash. Kubo's own `resolve` would follow a corrupt link.
 
 use ipfs_cluster_protocol::{
-    content::{
-        DAG_PB,
-        path::{ContentPath, PathError},
-        resolver::PathResolver,
-        unixfs::UnixFsError,
-    },
+    content::{DAG_PB, path::ContentPath, resolver::PathResolver},
     id::Cid,
 };
 use serde::Deserialize;
@@ -31,24 +28,16 @@ impl Kubo {
         let (namespace, whole) = self.content_path(path).await?;
         let mut resolver = PathResolver::new(whole.clone());
         while let Some(block) = read::next_on_path(self, &resolver).await? {
-            let is_dag_pb = resolver.rest().root.0.codec() == DAG_PB;
+            let codec = resolver.rest().root.0.codec();
             // Below `/ipld/`, a name selects a field of a directory instead of an entry.
-            let is_field = is_dag_pb && namespace == "ipld";
-            if !is_field {
-                // Kubo only gets a step that needs no further block.
-                match resolver.push_block(&block.data) {
-                    Ok(()) => continue,
-                    // Clients know the words of Kubo for these errors.
-                    Err(
-                        PathError::NoLink { .. }
-                        | PathError::NotADirectory(_)
-                        | PathError::UnixFs(UnixFsError::Missing),
-                    ) => {}
-                    Err(error @ PathError::TooManyLinks(_)) => return Err(error.into()),
-                    Err(error) if is_dag_pb => return Err(error.into()),
-                    // Kubo has more codecs.
-                    Err(_) => {}
-                }
+            let is_field = codec == DAG_PB && namespace == "ipld";
+            if !is_field && read::PATH_CODECS.contains(&codec) {
+                let Err(error) = resolver.push_block(&block.data) else {
+                    continue;
+                };
+                // Clients know the words of Kubo for a wrong name.
+                self.next_link(namespace, &whole, resolver.rest()).await?;
+                return Err(error.into());
             }
             let Some(rest) = self.next_link(namespace, &whole, resolver.rest()).await? else {
                 break;
@@ -73,6 +62,7 @@ impl Kubo {
     }
 
     /// Lets Kubo follow `rest`, which is the end of `whole`, up to its first link. Returns `None` if it has no link.
+    /// Each request starts at the root of `whole`, because the errors of Kubo quote it.
     async fn next_link(
         &self,
         namespace: &str,

@@ -636,6 +636,14 @@ async fn content_of_a_symbolic_link_is_its_target() {
 }
 
 #[tokio::test]
+async fn kubo_cannot_accept_a_name_that_the_peer_refuses() {
+    let list = content::hash::build_cid(1, content::DAG_JSON, 0, 3, b"[1]").unwrap();
+    let node = kubo(&replay(&[("resolve", "resolve")]));
+    let found = node.resolve(&format!("/ipfs/{list}/00")).await;
+    assert!(matches!(found, Err(IpfsError::NotFound(_))), "{found:?}");
+}
+
+#[tokio::test]
 async fn upload_fails_if_kubo_does_not_keep_a_block() {
     let cid = content::hash::build_cid(1, content::RAW, 0x12, 32, b"a").unwrap();
     let node = scripted_kubo(move |got| match got.target.contains("block/put") {

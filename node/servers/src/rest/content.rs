@@ -5,6 +5,7 @@ use http::header;
 use ipfs_cluster_control::cluster::ClusterError;
 use ipfs_cluster_ipfs::{
     BlockSource, IpfsError,
+    denylist::is_ipld,
     read::{self, LinkMemory},
 };
 use ipfs_cluster_protocol::content::{
@@ -36,6 +37,9 @@ async fn is_mistake(source: &dyn BlockSource, path: &str, needs_file: bool) -> O
         },
         Err(_) => return Some(true),
     });
+    if is_ipld(path) {
+        resolver = resolver.with_fields();
+    }
     loop {
         let next = resolver.next_block();
         let cid = next.unwrap_or(resolver.rest().root);
@@ -50,7 +54,7 @@ async fn is_mistake(source: &dyn BlockSource, path: &str, needs_file: bool) -> O
             );
         }
         if resolver.push_block(&block).is_err() {
-            return Some(true);
+            return read::PATH_CODECS.contains(&cid.0.codec()).then_some(true);
         }
     }
 }
