@@ -15,7 +15,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     api::content::ContentEntry,
     content::{
-        Block, DAG_CBOR, DAG_JSON, DAG_PB, RAW,
+        Block, DAG_PB,
         dag_pb::DagPbLink,
         list::{DirectoryReader, EntryInfo, EntryKind, entry_info},
         path::ContentPath,
@@ -48,10 +48,6 @@ const ENTRY_BYTES: usize = 256;
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of blocks without bytes that are read before a file is returned.
 const BLOCKS_BEFORE_CONTENT_MAX: usize = 64;
-
-/// Codecs in which the peer itself looks up the names of a path. Kubo has further ones.
-#[doc(hidden)]
-pub const PATH_CODECS: [u64; 4] = [DAG_CBOR, DAG_JSON, DAG_PB, RAW];
 
 /// Resolves a path that ends at a block.
 pub(super) async fn resolve(

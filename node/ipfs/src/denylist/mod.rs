@@ -25,9 +25,10 @@ use tokio::sync::watch;
 
 use crate::{BlockSource, IpfsError, read};
 
+pub(crate) use self::subject::is_ipld;
 pub use self::{
     rules::RuleList,
-    subject::{Subject, clean_path, format_rule, former_rules, is_ipld, is_page, parse_rule},
+    subject::{Subject, clean_path, format_rule, former_rules, is_page, parse_rule},
 };
 
 /// Text of the error for a path that selects an entry of a directory by its position.

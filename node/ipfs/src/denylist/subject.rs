@@ -87,9 +87,7 @@ fn clean_names(path: &str) -> Vec<&str> {
 }
 
 /// Returns whether Kubo reads the names of a path as fields, also in a directory.
-#[doc(hidden)]
-#[must_use]
-pub fn is_ipld(path: &str) -> bool {
+pub(crate) fn is_ipld(path: &str) -> bool {
     clean_names(path).first() == Some(&"ipld")
 }
 

@@ -28,6 +28,10 @@ const BLOCK_PUT_BYTES_MAX: usize = 2 * BLOCK_BYTES_MAX;
 /// Number of uploaded blocks that are read back concurrently.
 const CONCURRENT_CHECKS: usize = 8;
 
+/// End of the error for a corrupt block.
+#[doc(hidden)]
+pub const CORRUPT_IN_KUBO: &str = "on the Kubo node of this peer; use another peer, or let the operator run `ipfs-cluster-ctl verify`";
+
 /// Line of `block/put`.
 #[derive(Deserialize)]
 struct BlockPutLine {
@@ -133,10 +137,7 @@ impl BlockSource for Kubo {
 }
 
 fn corrupt(cid: Cid) -> IpfsError {
-    IpfsError::Rejected(format!(
-        "{} on the Kubo node of this peer; use another peer, or let the operator run `ipfs-cluster-ctl verify`",
-        VerifyError::Mismatch(cid)
-    ))
+    IpfsError::Rejected(format!("{} {CORRUPT_IN_KUBO}", VerifyError::Mismatch(cid)))
 }
 
 impl Kubo {

@@ -43,7 +43,7 @@ use super::{
     read,
 };
 
-pub use self::{inventory::NetworkUse, rpc::RequestDurations};
+pub use self::{blocks::CORRUPT_IN_KUBO, inventory::NetworkUse, rpc::RequestDurations};
 
 /// Maximum length of a pin name in Kubo, in bytes.
 const IPFS_PIN_NAME_BYTES_MAX: usize = 255;
@@ -542,7 +542,7 @@ impl IpfsNode for Kubo {
         Vec::from_iter(self.get_record(name).await)
     }
 
-    /// Refuses the further codecs of Kubo while rules exist, because they can have several names for one link.
+    /// Checks the path as the proxy does, because the further codecs of Kubo can have several names for one link.
     async fn cat(&self, path: String) -> Result<IpfsStream<Bytes>, IpfsError> {
         self.denylist.check_forwarded(self, &path).await?;
         read::cat(&self.block_source(), &path).await

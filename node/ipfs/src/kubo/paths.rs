@@ -5,7 +5,7 @@
 //! **Invariant:** each block on a path has matched its hash. Kubo's own `resolve` would follow a corrupt link.
 
 use ipfs_cluster_protocol::{
-    content::{DAG_PB, path::ContentPath, resolver::PathResolver},
+    content::{DAG_CBOR, DAG_JSON, DAG_PB, path::ContentPath, resolver::PathResolver},
     id::Cid,
 };
 use serde::Deserialize;
@@ -31,11 +31,11 @@ impl Kubo {
             let codec = resolver.rest().root.0.codec();
             // Below `/ipld/`, a name selects a field of a directory instead of an entry.
             let is_field = codec == DAG_PB && namespace == "ipld";
-            if !is_field && read::PATH_CODECS.contains(&codec) {
+            if !is_field && [DAG_CBOR, DAG_JSON, DAG_PB].contains(&codec) {
                 let Err(error) = resolver.push_block(&block.data) else {
                     continue;
                 };
-                // Clients know the words of Kubo for a wrong name.
+                // Clients know the words of Kubo for a wrong name. Its success, as for the index `00`, could evade a rule.
                 self.next_link(namespace, &whole, resolver.rest()).await?;
                 return Err(error.into());
             }

@@ -5,7 +5,7 @@ use http::header;
 use ipfs_cluster_control::cluster::ClusterError;
 use ipfs_cluster_ipfs::{
     BlockSource, IpfsError,
-    denylist::is_ipld,
+    kubo::CORRUPT_IN_KUBO,
     read::{self, LinkMemory},
 };
 use ipfs_cluster_protocol::content::{
@@ -37,9 +37,6 @@ async fn is_mistake(source: &dyn BlockSource, path: &str, needs_file: bool) -> O
         },
         Err(_) => return Some(true),
     });
-    if is_ipld(path) {
-        resolver = resolver.with_fields();
-    }
     loop {
         let next = resolver.next_block();
         let cid = next.unwrap_or(resolver.rest().root);
@@ -54,7 +51,7 @@ async fn is_mistake(source: &dyn BlockSource, path: &str, needs_file: bool) -> O
             );
         }
         if resolver.push_block(&block).is_err() {
-            return read::PATH_CODECS.contains(&cid.0.codec()).then_some(true);
+            return Some(true);
         }
     }
 }
@@ -66,6 +63,8 @@ async fn failure(request: &ApiRequest, path: &str, needs_file: bool, error: Ipfs
         return error.into();
     };
     match error {
+        // `is_mistake` does not see the blocks behind a codec that only Kubo has.
+        IpfsError::Rejected(ref text) if text.ends_with(CORRUPT_IN_KUBO) => error.into(),
         IpfsError::Rejected(_) if is_mistake(&*source, path, needs_file).await == Some(true) => {
             ApiError::bad_request(error)
         }
