@@ -66,7 +66,7 @@ pub(crate) fn restore_dropped_block() {
 
 pub(crate) fn hash_paths() {
     run_test(async {
-        let (kubo, dir) = (KuboDaemon::offline(), tempfile::tempdir().unwrap());
+        let (kubo, dir) = (KuboDaemon::dht_server(), tempfile::tempdir().unwrap());
         let file = dir.path().join("name-of-the-entry");
         let path = file.to_str().unwrap();
         std::fs::write(&file, "text").unwrap();
