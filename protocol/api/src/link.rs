@@ -40,6 +40,9 @@ impl FromStr for ContentLink {
     type Err = CidError;
 
     fn from_str(text: &str) -> Result<Self, CidError> {
+        if let Some(path) = path_with_blank_end(text) {
+            return Ok(path);
+        }
         let text = unwrap_link(text.trim());
         let text = text.trim();
         let Some((scheme, rest)) = split_scheme(text) else {
@@ -68,6 +71,19 @@ impl FromStr for ContentLink {
             _ => Err(CidError(format!("unknown scheme {scheme:?}"))),
         }
     }
+}
+
+/// Parses a plain path whose last name ends with a blank, because another file can have the name without it.
+fn path_with_blank_end(text: &str) -> Option<ContentLink> {
+    let (text, trimmed) = (text.trim_start(), text.trim());
+    let blanks = text[trimmed.len()..].split(['\r', '\n']).next()?;
+    let text = &text[..trimmed.len() + blanks.len()];
+    let is_plain = !has_host(text) && handled_url(text).is_none();
+    if trimmed == text || trimmed.ends_with('/') || !is_plain {
+        return None;
+    }
+    let has_name = |link: &ContentLink| link.to_string().matches('/').count() > 2;
+    parse_path(text).ok().filter(has_name)
 }
 
 /// Returns the scheme of a link in lower case, and the text after its slashes.
@@ -317,6 +333,26 @@ mod tests {
     fn parse(text: &str) -> Result<String, String> {
         let link = text.parse::<ContentLink>();
         link.map(|link| link.to_string()).map_err(|e| e.to_string())
+    }
+
+    #[test]
+    fn only_the_name_of_a_file_keeps_its_blanks() {
+        for (end, path) in [
+            ("/x ", "/x "),
+            ("/x\t\n", "/x\t"),
+            ("/x\r\n ", "/x"),
+            ("/ ", ""),
+        ] {
+            assert_eq!(
+                parse(&format!(" {V1}{end}")),
+                Ok(format!("/ipfs/{V1}{path}"))
+            );
+        }
+        assert_eq!(parse("/ipns/a.test \n"), Ok("/ipns/a.test".to_owned()));
+        assert_eq!(
+            parse(&format!("ipfs://{V1}/x ")),
+            Ok(format!("/ipfs/{V1}/x"))
+        );
     }
 
     #[test]

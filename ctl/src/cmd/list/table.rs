@@ -484,6 +484,7 @@ impl Table {
             return Err(InvalidLine::new("", "the row has no CID"));
         }
         let link: ContentLink = cid
+            .trim()
             .parse()
             .map_err(|e| InvalidLine::new(&truncate_for_error(cid), e))?;
         let mut keys = Map::new();

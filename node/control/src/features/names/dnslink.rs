@@ -148,7 +148,8 @@ impl Lookup {
 fn target_of(texts: &[String]) -> Result<Option<String>, String> {
     let texts = texts.iter().filter(|text| text.len() <= RECORD_BYTES_MAX);
     // Forms of some DNS providers keep the quotes that people copy.
-    let links = texts.filter_map(|text| text.trim_matches([' ', '"']).strip_prefix("dnslink="));
+    let is_padding = |c: char| c.is_whitespace() || c == '"';
+    let links = texts.filter_map(|text| text.trim_matches(is_padding).strip_prefix("dnslink="));
     links.map(parse_target).min().transpose()
 }
 
