@@ -101,6 +101,15 @@ pub(crate) fn hash_paths() {
         let inside = node.resolve(&format!("/ipfs/{signed}/signatures")).await;
         assert!(inside.unwrap_err().to_string().contains("value within"));
 
+        let large = format!(
+            r#"{{"a":[{}0],"b":{{"/":"{entry}"}}}}"#,
+            "0,".repeat(300_000)
+        );
+        std::fs::write(&file, large).unwrap();
+        let large = kubo.run(&["dag", "put", path]);
+        let found = node.resolve(&format!("/ipfs/{large}/b")).await;
+        assert_eq!(found.unwrap().to_string(), entry);
+
         flip_stored_bit(&kubo.repo().join("blocks"), b"name-of-the-entry");
         for path in &paths {
             let error = node.resolve(path).await.unwrap_err().to_string();

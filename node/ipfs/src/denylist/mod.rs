@@ -127,11 +127,19 @@ impl Denylist {
         source: &dyn BlockSource,
         path: &str,
     ) -> Result<(), IpfsError> {
+        self.check_steps(source, path, is_ipld(path)).await
+    }
+
+    async fn check_steps(
+        &self,
+        source: &dyn BlockSource,
+        path: &str,
+        is_ipld: bool,
+    ) -> Result<(), IpfsError> {
         let Some(subject) = Subject::parse(path).ok().filter(|_| !self.is_empty()) else {
             return Ok(());
         };
         self.check(&subject)?;
-        let is_ipld = is_ipld(path);
         let path = match subject.name() {
             Some(name) => format!("{}{}", source.resolve(&name).await?, subject.path()),
             None => subject.to_path(),
@@ -154,6 +162,8 @@ impl Denylist {
                 let text = format!("invalid path {path:?}: {cause}");
                 Err(IpfsError::Rejected(text))
             }
+            // The target of a name can be below `/ipld/`.
+            Ok(subject) if subject.name().is_some() => self.check_steps(source, path, true).await,
             _ => self.check_content(source, path).await,
         }
     }

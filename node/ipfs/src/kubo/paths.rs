@@ -5,7 +5,11 @@
 //! **Invariant:** each block on a path has matched its hash. Kubo's own `resolve` would follow a corrupt link.
 
 use ipfs_cluster_protocol::{
-    content::{DAG_CBOR, DAG_JSON, DAG_PB, path::ContentPath, resolver::PathResolver},
+    content::{
+        DAG_CBOR, DAG_JSON, DAG_PB, RAW,
+        path::{ContentPath, PathError},
+        resolver::PathResolver,
+    },
     id::Cid,
 };
 use serde::Deserialize;
@@ -25,21 +29,38 @@ struct ResolveResponse {
 
 impl Kubo {
     pub(super) async fn resolve_path(&self, path: &str) -> Result<Cid, IpfsError> {
-        let (namespace, whole) = self.content_path(path).await?;
-        let mut resolver = PathResolver::new(whole.clone());
+        if let Ok(ContentPath { root, segments }) = ContentPath::parse(path)
+            && segments.is_empty()
+        {
+            return Ok(root);
+        }
+        let (namespace, start) = self.content_path(path).await?;
+        let found = self.follow_hashed(namespace, start).await?;
+        // Only the refusal of Kubo counts. It has its own denylists, and clients know its words for a wrong name.
+        self.resolve_with("resolve", path).await?;
+        read::last_block(path, &found?)
+    }
+
+    /// Returns the end of a path. The inner error is that of a name which the peer cannot follow.
+    async fn follow_hashed(
+        &self,
+        namespace: &str,
+        start: ContentPath,
+    ) -> Result<Result<ContentPath, PathError>, IpfsError> {
+        let mut resolver = PathResolver::new(start);
         while let Some(block) = read::next_on_path(self, &resolver).await? {
             let codec = resolver.rest().root.0.codec();
             // Below `/ipld/`, a name selects a field of a directory instead of an entry.
             let is_field = codec == DAG_PB && namespace == "ipld";
-            if !is_field && [DAG_CBOR, DAG_JSON, DAG_PB].contains(&codec) {
-                let Err(error) = resolver.push_block(&block.data) else {
-                    continue;
-                };
-                // Clients know the words of Kubo for a wrong name. Its success, as for the index `00`, could evade a rule.
-                self.next_link(namespace, &whole, resolver.rest()).await?;
-                return Err(error.into());
+            if !is_field && [DAG_CBOR, DAG_JSON, DAG_PB, RAW].contains(&codec) {
+                match resolver.push_block(&block.data) {
+                    Ok(()) => continue,
+                    // Kubo decodes larger values. It also accepts names such as the index `00`, which could evade a rule.
+                    Err(PathError::Ipld(_)) if self.denylist.is_empty() => {}
+                    Err(error) => return Ok(Err(error)),
+                }
             }
-            let Some(rest) = self.next_link(namespace, &whole, resolver.rest()).await? else {
+            let Some(rest) = self.next_link(namespace, resolver.rest()).await? else {
                 break;
             };
             if is_field {
@@ -47,7 +68,7 @@ impl Kubo {
             }
             resolver = PathResolver::new(rest);
         }
-        read::last_block(path, resolver.rest())
+        Ok(Ok(resolver.rest().clone()))
     }
 
     /// Returns the namespace and the cleaned path. Replaces an IPNS name with its target, for which Kubo reads no block.
@@ -61,17 +82,15 @@ impl Kubo {
         Ok((namespace, ContentPath::parse(&clean(path))?))
     }
 
-    /// Lets Kubo follow `rest`, which is the end of `whole`, up to its first link. Returns `None` if it has no link.
-    /// Each request starts at the root of `whole`, because the errors of Kubo quote it.
+    /// Lets Kubo follow a path up to its first link. Returns `None` if it has no link.
     async fn next_link(
         &self,
         namespace: &str,
-        whole: &ContentPath,
-        rest: &ContentPath,
+        path: &ContentPath,
     ) -> Result<Option<ContentPath>, IpfsError> {
-        let names = &whole.segments;
-        for end in names.len() - rest.segments.len() + 1..=names.len() {
-            let start = format!("/{namespace}/{}/{}", whole.root, names[..end].join("/"));
+        let names = &path.segments;
+        for end in 1..=names.len() {
+            let start = format!("/{namespace}/{}/{}", path.root, names[..end].join("/"));
             let mut found = ContentPath::parse(&self.resolve_with("resolve", &start).await?)?;
             if found.segments.is_empty() {
                 found.segments = names[end..].to_vec();

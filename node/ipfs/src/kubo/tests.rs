@@ -644,6 +644,20 @@ async fn kubo_cannot_accept_a_name_that_the_peer_refuses() {
 }
 
 #[tokio::test]
+async fn kubo_can_refuse_a_path_but_not_change_its_end() {
+    let list = br#"[{"/":"bafkqaaa"}]"#;
+    let list = content::hash::build_cid(1, content::DAG_JSON, 0, list.len(), list).unwrap();
+    let path = format!("/ipfs/{list}/0");
+    assert_eq!(
+        replay_one("resolve").resolve(&path).await,
+        Ok(cid("bafkqaaa"))
+    );
+    let node = scripted_kubo(|_| plain(500, r#"{"Message":"blocked and cannot be provided"}"#));
+    let error = node.resolve(&path).await.unwrap_err();
+    assert!(error.to_string().contains("blocked"), "{error}");
+}
+
+#[tokio::test]
 async fn upload_fails_if_kubo_does_not_keep_a_block() {
     let cid = content::hash::build_cid(1, content::RAW, 0x12, 32, b"a").unwrap();
     let node = scripted_kubo(move |got| match got.target.contains("block/put") {
