@@ -214,6 +214,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         KUBO,
         verify::restore_dropped_block,
     ),
+    (
+        "upload_completes_a_waiting_pin_of_kubo",
+        KUBO,
+        uploads::complete_waiting_pin,
+    ),
     ("paths_through_kubo_are_hashed", KUBO, verify::hash_paths),
     (
         "kubo_that_hashes_no_reads_is_reported",

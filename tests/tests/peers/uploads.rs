@@ -61,6 +61,21 @@ pub(crate) fn collection_during_upload() {
     });
 }
 
+pub(crate) fn complete_waiting_pin() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let (peer, content) = (&cluster.peers[0], random_bytes(400_000));
+        let (root, _) = import_file(&content.clone().into(), &ImportOptions::default());
+        let cid = root.cid.to_string();
+        assert_eq!(peer.ctl(&["pin", "add", "--no-status", &cid]).0, 0);
+        cluster.wait_for_status(0, &cid, "pinning", 1).await;
+        assert_eq!(http::add(peer.rest_port(), "", &content).await, cid);
+        assert!(kubo.run(&["pin", "ls", "--type=recursive"]).contains(&cid));
+    });
+}
+
 pub(crate) fn collected_blocks_are_sent_again() {
     run_test(async {
         let kubo = KuboDaemon::offline();

@@ -88,7 +88,9 @@ impl Upload for Kubo {
         let blocks = stream::iter(blocks).map(Ok);
         blocks
             .try_for_each_concurrent(CONCURRENT_CHECKS, |block| self.check_stored(block))
-            .await
+            .await?;
+        self.uploads.fetch_add(1, Ordering::Relaxed);
+        Ok(())
     }
 
     fn complete(self: Box<Self>) {}

@@ -33,11 +33,11 @@ const CORRUPT_RM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Line of `refs`.
 #[derive(Deserialize)]
-struct RefLine {
+pub(super) struct RefLine {
     #[serde(rename = "Ref")]
     link: String,
     #[serde(rename = "Err", default)]
-    error: String,
+    pub(super) error: String,
 }
 
 #[async_trait]

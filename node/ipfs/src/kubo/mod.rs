@@ -12,11 +12,15 @@ mod records;
 mod rpc;
 #[cfg(test)]
 mod tests;
+mod waiting_pin;
 mod write_check;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -81,6 +85,8 @@ pub struct Kubo {
     pin_names_supported: Arc<OnceCell<bool>>,
     /// Whether the node accepts only one block per `block/put`, as js-ipfs does.
     single_block_puts: Arc<AtomicBool>,
+    /// Number of the stored batches of blocks.
+    uploads: Arc<AtomicU64>,
     /// Held while the node searches its repository for corrupt blocks.
     discarding: Arc<tokio::sync::Mutex<()>>,
     write_check: Arc<write_check::WriteCheck>,
@@ -226,6 +232,7 @@ impl Kubo {
             timeouts,
             pin_names_supported: Arc::default(),
             single_block_puts: Arc::default(),
+            uploads: Arc::default(),
             discarding: Arc::default(),
             write_check: Arc::default(),
             denylist: Denylist::default(),
@@ -254,6 +261,30 @@ impl Kubo {
         // After an error, the next pin repeats the request.
         let supported = self.pin_names_supported.get_or_try_init(check).await;
         supported.is_ok_and(|supported| *supported)
+    }
+
+    async fn add_pin(
+        &self,
+        request: &NodePinRequest,
+        progress: &mut (dyn FnMut(PinProgress) + Send),
+    ) -> Result<(), IpfsError> {
+        let mut command = Command::new("pin/add")
+            .with_argument("arg", request.cid)
+            .with_argument("recursive", request.mode == PinMode::Recursive)
+            .with_argument("progress", true);
+        if !request.name.is_empty() && self.supports_pin_names().await {
+            command = command.with_argument("name", truncated_name(&request.name));
+        }
+        // A node without progress (js-ipfs) responds when the pin is complete.
+        let deadline = Instant::now() + self.timeouts.pin;
+        let response = match self.rpc.post(command, self.timeouts.pin).await {
+            Err(_) if Instant::now() >= deadline => {
+                return Err(IpfsError::Stalled(self.timeouts.pin));
+            }
+            response => self.write_check.observe(response).map_err(pin_error)?,
+        };
+        let pinned = self.wait_for_pin(response.lines(), progress).await;
+        self.write_check.observe(pinned).map_err(pin_error)
     }
 
     /// Waits until a pin is complete, or until its progress stalls.
@@ -403,23 +434,17 @@ impl IpfsNode for Kubo {
         if request.mode == PinMode::Recursive && self.update_pin(&request).await {
             return Ok(());
         }
-        let mut command = Command::new("pin/add")
-            .with_argument("arg", request.cid)
-            .with_argument("recursive", request.mode == PinMode::Recursive)
-            .with_argument("progress", true);
-        if !request.name.is_empty() && self.supports_pin_names().await {
-            command = command.with_argument("name", truncated_name(&request.name));
-        }
-        // A node without progress (js-ipfs) responds when the pin is complete.
-        let deadline = Instant::now() + self.timeouts.pin;
-        let response = match self.rpc.post(command, self.timeouts.pin).await {
-            Err(_) if Instant::now() >= deadline => {
-                return Err(IpfsError::Stalled(self.timeouts.pin));
-            }
-            response => self.write_check.observe(response).map_err(pin_error)?,
+        let blocks = AtomicU64::new(0);
+        let mut report = |seen: PinProgress| {
+            blocks.store(seen.blocks, Ordering::Relaxed);
+            progress(seen);
         };
-        let pinned = self.wait_for_pin(response.lines(), &mut progress).await;
-        self.write_check.observe(pinned).map_err(pin_error)
+        tokio::select! {
+            biased;
+            pinned = self.add_pin(&request, &mut report) => return pinned,
+            () = self.until_overtaken(&request, &blocks) => {}
+        }
+        self.add_pin(&request, &mut report).await
     }
 
     async fn unpin(&self, cid: Cid) -> Result<(), IpfsError> {
