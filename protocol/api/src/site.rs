@@ -288,7 +288,9 @@ pub fn parse_target(text: &str) -> Result<String, String> {
         ));
     }
     let invalid = |cause: &str| format!("invalid target {:?}: {cause}", text.trim());
-    let link = text.parse::<ContentLink>();
+    let link = text
+        .trim_end_matches(char::is_control)
+        .parse::<ContentLink>();
     let link = link.map_err(|e| invalid(&format!("{e}; use a CID or /ipns/NAME")))?;
     let path = link.to_string();
     if path.starts_with("/ipld/") || path.contains(char::is_control) {

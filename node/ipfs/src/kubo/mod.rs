@@ -439,12 +439,16 @@ impl IpfsNode for Kubo {
             blocks.store(seen.blocks, Ordering::Relaxed);
             progress(seen);
         };
+        let repeated = async {
+            self.until_overtaken(&request, &blocks).await;
+            self.add_pin(&request, &mut |_| {}).await
+        };
+        // The first request stays, because it keeps a garbage collection from the blocks.
         tokio::select! {
             biased;
-            pinned = self.add_pin(&request, &mut report) => return pinned,
-            () = self.until_overtaken(&request, &blocks) => {}
+            pinned = self.add_pin(&request, &mut report) => pinned,
+            Ok(()) = repeated => Ok(()),
         }
-        self.add_pin(&request, &mut report).await
     }
 
     async fn unpin(&self, cid: Cid) -> Result<(), IpfsError> {
