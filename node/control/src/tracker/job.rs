@@ -7,7 +7,7 @@ use std::{
     convert::Infallible,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -34,6 +34,7 @@ use super::{
     JobContext, MeasuredSize, RemovalReport,
     admission::Rivals,
     queue::{FIRST_BLOCK_TIMEOUT_MAX, Priority, first_block_timeout},
+    received::ReceivedContent,
     tenant_pins::WantedPin,
 };
 
@@ -42,26 +43,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without a block after which a job connects to its origins again. It doubles each time.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 const RECONNECT_INTERVAL_MAX: Duration = Duration::from_secs(20);
-
-/// Content that the IPFS node received in one attempt.
-#[derive(Debug, Default)]
-pub(super) struct ReceivedContent {
-    blocks: AtomicU64,
-    /// 0 if the node does not report sizes.
-    bytes: AtomicU64,
-    /// Whether the job has ended its search, and waits for a worker.
-    pub(super) waits: AtomicBool,
-}
-
-impl ReceivedContent {
-    pub(super) fn blocks(&self) -> u64 {
-        self.blocks.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
-    }
-}
 
 /// Work on one pin.
 #[derive(Debug, Clone)]
@@ -457,7 +438,8 @@ impl JobContext {
             let blocks = &job.received.blocks;
             blocks.fetch_max(done.blocks, Ordering::Relaxed);
         };
-        let fetch = || self.fetch(job, spec, mode);
+        let request = |is_repeated| self.fetch(job, spec, mode, is_repeated);
+        let fetch = || job.received.repeating(request);
         origins
             .pin(&*self.parts.ipfs, part, fetch, report, |e| {
                 failure_of(e).is_above_limit()
@@ -466,10 +448,18 @@ impl JobContext {
     }
 
     /// Fetches and pins the content, unless the content exceeds its limit.
-    async fn fetch(&self, job: &Job, spec: &PinSpec, mode: PinMode) -> Result<(), IpfsError> {
+    async fn fetch(
+        &self,
+        job: &Job,
+        spec: &PinSpec,
+        mode: PinMode,
+        is_repeated: bool,
+    ) -> Result<(), IpfsError> {
         let (ipfs, received) = (&self.parts.ipfs, job.received.clone());
-        let counters = self.counters.clone();
+        let (counters, bytes) = (self.counters.clone(), Arc::new(AtomicU64::new(0)));
+        let own_bytes = bytes.clone();
         let report = move |progress: PinProgress| {
+            bytes.fetch_max(progress.bytes, Ordering::Relaxed);
             counters.steps.fetch_add(1, Ordering::Relaxed);
             received
                 .blocks
@@ -487,7 +477,14 @@ impl JobContext {
                 return Err(IpfsError::rejected(failure));
             }
         }
-        ipfs.pin(pin_request(spec, mode), Box::new(report)).await
+        let mut request = pin_request(spec, mode);
+        // Kubo reports no progress of an update.
+        request.update_from.take_if(|_| is_repeated);
+        ipfs.pin(request, Box::new(report)).await?;
+        // Only the request that completes the pin knows its size.
+        let size = own_bytes.load(Ordering::Relaxed);
+        job.received.bytes.store(size, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Removes the ownership after a failed attempt, so that the cluster does not own a pin that

@@ -25,6 +25,7 @@ mod mutations;
 mod overflow;
 mod owned_pins;
 mod queue;
+mod received;
 mod reconciler;
 mod scan;
 mod tenant_pins;

@@ -38,9 +38,10 @@ use super::{
     Inbox, JobContext, Load, TrackerRequest,
     admission::Admission,
     failure_log::FailureLog,
-    job::{self, Job, JobResult, ReceivedContent},
+    job::{self, Job, JobResult},
     overflow::Overflow,
     queue::{ActiveJobs, JobQueue, Priority, ReservedPlace},
+    received::ReceivedContent,
     scan::{self, DesiredPin, IpfsPins, Scan},
 };
 

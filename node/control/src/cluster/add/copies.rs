@@ -37,6 +37,8 @@ use crate::cluster::{Cluster, ClusterError};
 pub(in crate::cluster) const AWAITED_COPIES_MAX: usize = 2;
 /// Time without progress after which a peer does not count.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time without progress after which Kubo gets the request of a running pin again.
+const REPEAT_TIME: Duration = Duration::from_secs(3);
 /// Maximum time that the first copy may wait in a queue that does not move.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(45);
 /// Time in which a peer applies the pin. Until then, it may report the errors of an earlier pin.
@@ -424,6 +426,7 @@ impl<'a> CopyCheck<'a> {
     ) -> Option<PeerId> {
         let (mut blocks, mut pins_ahead, mut last_progress) = (0, None, Instant::now());
         let mut interval = QUERY_INTERVALS.0;
+        let mut repeat_at = Some(last_progress + REPEAT_TIME);
         loop {
             let attempts = self.attempts(pin, &peer).await;
             let is_needed = !has_copy.load(Ordering::Relaxed);
@@ -436,6 +439,9 @@ impl<'a> CopyCheck<'a> {
                     is_needed && attempts.failed == 0 && attempts.pins_ahead < pins_ahead;
                 if is_hashing || has_advanced || attempts.blocks > blocks {
                     last_progress = Instant::now();
+                }
+                if attempts.blocks > blocks || attempts.running_ms.is_none() {
+                    repeat_at = repeat_at.map(|_| Instant::now() + REPEAT_TIME);
                 }
                 (blocks, pins_ahead) = (blocks.max(attempts.blocks), attempts.pins_ahead);
             }
@@ -450,6 +456,16 @@ impl<'a> CopyCheck<'a> {
             if last_progress.elapsed() >= limit {
                 self.failed.lock().insert(peer);
                 return None;
+            }
+            // The pin may be older than the upload, and still search for its blocks.
+            if repeat_at.is_some_and(|at| at <= Instant::now())
+                && self.cluster.0.monitor.report_of(&peer).has_kubo
+            {
+                let request = RpcRequest::Recover { cid: pin.spec.cid };
+                match timeout(REPEAT_TIME, self.cluster.call(&peer, request)).await {
+                    Ok(Ok(_)) => (repeat_at, blocks) = (None, 0),
+                    _ => repeat_at = Some(Instant::now() + REPEAT_TIME),
+                }
             }
             sleep(interval).await;
             interval = QUERY_INTERVALS.1.min(interval * 5 / 4);

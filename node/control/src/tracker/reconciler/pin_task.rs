@@ -21,8 +21,9 @@ use tokio::{
 use super::Reconciler;
 use crate::tracker::{
     failure_log::LOGGED_ATTEMPTS_MIN,
-    job::{JobResult, ReceivedContent},
+    job::JobResult,
     queue::{JobKind, Place, Priority, ReservedPlace},
+    received::ReceivedContent,
     scan::{DesiredPin, PinnedSet},
 };
 

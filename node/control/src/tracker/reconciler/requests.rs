@@ -29,16 +29,22 @@ const ERROR_PHASES: [PinPhase; 3] = [
 impl Reconciler {
     pub(super) async fn handle_request(&mut self, request: TrackerRequest) {
         match request {
-            TrackerRequest::Recover(cid, reply) => match self.find_pin(cid).await {
-                Some((seq, phase)) if ERROR_PHASES.contains(&phase) => {
-                    self.retry_now(seq, phase);
-                    let _ = reply.send(true);
+            TrackerRequest::Recover(cid, reply) => {
+                let found = self.find_pin(cid).await;
+                if let Some((seq, _)) = found {
+                    self.repeat_request(seq);
                 }
-                Some((seq, PinPhase::Pinned)) => self.check_pin(seq, reply).await,
-                _ => {
-                    let _ = reply.send(false);
+                match found {
+                    Some((seq, phase)) if ERROR_PHASES.contains(&phase) => {
+                        self.retry_now(seq, phase);
+                        let _ = reply.send(true);
+                    }
+                    Some((seq, PinPhase::Pinned)) => self.check_pin(seq, reply).await,
+                    _ => {
+                        let _ = reply.send(false);
+                    }
                 }
-            },
+            }
             TrackerRequest::RecoverAll(reply) => {
                 let failed = self.all_failed().await;
                 for (seq, phase, _) in &failed {
@@ -63,6 +69,18 @@ impl Reconciler {
         }
         // The user expects an attempt, even if the IPFS node did not respond recently.
         self.ipfs_retry_at = Instant::now();
+    }
+
+    /// Lets a running job repeat its request to Kubo. The embedded node notices each new block.
+    fn repeat_request(&self, seq: PinSeq) {
+        let is_kubo = !self.context.parts.ipfs.has_member_source();
+        let task = self
+            .tasks
+            .get(&seq)
+            .filter(|task| is_kubo && task.running.is_some());
+        if let Some(received) = task.and_then(|task| task.received.as_ref()) {
+            received.repeat();
+        }
     }
 
     /// No job starts meanwhile, so none can count on the pin after the state has assigned it again.
