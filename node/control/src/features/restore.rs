@@ -289,7 +289,11 @@ fn check_site(host: &str, target: &str) -> Result<(), RequestError> {
         Some((_, name)) => check_name(name).is_ok(),
         None => parse_host(host).is_ok_and(|parsed| parsed == host),
     };
-    match is_valid && parse_target(target).is_ok() {
+    // The record is stored as it is. The last name of a target can consist of spaces.
+    let is_space = |c: char| c.is_whitespace() && !c.is_control();
+    let is_stored_form =
+        |parsed: String| parsed == target || target.trim_end_matches(is_space) == parsed + "/";
+    match is_valid && parse_target(target).is_ok_and(is_stored_form) {
         true => Ok(()),
         false => Err(RequestError::invalid("invalid host or target")),
     }
@@ -346,4 +350,23 @@ async fn restore_live_version(
             .await?;
     }
     Ok(is_due)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_target_as_the_cluster_stores_it_is_restored() {
+        let is_valid =
+            |target: &str| check_site("a.test", &target.replace('@', "/ipfs/bafkqaaa")).is_ok();
+        assert_eq!(
+            ["@", "@/x ", "@/ ", "/ipns/b.test/x"].map(is_valid),
+            [true; 4]
+        );
+        assert_eq!(
+            ["@\n", "@/x\t", " @", "https://gw.test@"].map(is_valid),
+            [false; 4]
+        );
+    }
 }
