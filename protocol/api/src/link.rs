@@ -41,7 +41,7 @@ impl FromStr for ContentLink {
 
     fn from_str(text: &str) -> Result<Self, CidError> {
         if let Some(path) = path_with_blank_end(text) {
-            return Ok(path);
+            return parse_path(path);
         }
         let text = unwrap_link(text.trim());
         let text = text.trim();
@@ -73,17 +73,18 @@ impl FromStr for ContentLink {
     }
 }
 
-/// Parses a plain path whose last name ends with a blank, because another file can have the name without it.
-fn path_with_blank_end(text: &str) -> Option<ContentLink> {
+/// Returns a plain path whose last name ends with a blank. Readers keep it, because another file can have the name without it.
+#[doc(hidden)]
+#[must_use]
+pub fn path_with_blank_end(text: &str) -> Option<&str> {
     let (text, trimmed) = (text.trim_start(), text.trim());
     let blanks = text[trimmed.len()..].split(['\r', '\n']).next()?;
     let text = &text[..trimmed.len() + blanks.len()];
-    let is_plain = !has_host(text) && handled_url(text).is_none();
-    if trimmed == text || trimmed.ends_with('/') || !is_plain {
+    if trimmed == text || trimmed.ends_with('/') || has_host(text) || handled_url(text).is_some() {
         return None;
     }
     let has_name = |link: &ContentLink| link.to_string().matches('/').count() > 2;
-    parse_path(text).ok().filter(has_name)
+    parse_path(text).ok().filter(has_name).map(|_| text)
 }
 
 /// Returns the scheme of a link in lower case, and the text after its slashes.

@@ -214,10 +214,11 @@ fn read_lines(
                 .iter()
                 .any(|byte| b",;\t".contains(byte));
         // Some old programs end lines with a carriage return only.
-        let parts = line.trim_ascii_end().split(|byte| *byte == b'\r');
+        let end = line.iter().rposition(|byte| !b"\r\n".contains(byte));
+        let parts = line[..end.map_or(0, |at| at + 1)].split(|byte| *byte == b'\r');
         for (at, text) in parts.enumerate() {
             number += u64::from(at > 0);
-            let rest = objects.read(number, text.trim_ascii(), sink)?;
+            let rest = objects.read(number, trim_end(text.trim_ascii_start()), sink)?;
             // The heading of a list with one column.
             let is_heading = number < start.len() as u64
                 && std::str::from_utf8(rest).is_ok_and(table::is_cid_heading);
@@ -228,6 +229,21 @@ fn read_lines(
     }
     objects.finish(sink)?;
     Ok(())
+}
+
+/// Removes the blanks at the end of a line, but not the tab after a path with spaces.
+fn trim_end(line: &[u8]) -> &[u8] {
+    let trimmed = line.trim_ascii_end();
+    let tab = (trimmed.len()..line.len()).find(|at| line[*at] == b'\t');
+    let has_path = |kept: &&[u8]| {
+        str::from_utf8(kept)
+            .ok()
+            .and_then(split_delimited_path)
+            .is_some()
+    };
+    tab.map(|at| &line[..=at])
+        .filter(has_path)
+        .unwrap_or(trimmed)
 }
 
 /// Reads a line that is not JSON.
@@ -287,6 +303,16 @@ fn parse_line(text: &str, has_types: bool) -> Vec<Result<Entry, InvalidLine>> {
         Some(rest) if rest.split_whitespace().next().is_some_and(is_link) => rest,
         _ => text,
     };
+    if let Some((path, rest)) = split_delimited_path(text) {
+        let rest = rest.trim_start_matches([' ', '\t', ',', ';']).trim_end();
+        return vec![match rest.split(is_separator).any(is_link) {
+            true => Err(InvalidLine::new(
+                path,
+                "the line has several CIDs; write one CID per line",
+            )),
+            false => parse_named(path, rest, has_types),
+        }];
+    }
     let words = text.split(is_separator).filter(|word| !word.is_empty());
     let links: Result<Vec<ContentLink>, _> = words.map(str::parse).collect();
     if let Ok(mut links) = links
@@ -302,6 +328,22 @@ fn parse_line(text: &str, has_types: bool) -> Vec<Result<Entry, InvalidLine>> {
     };
     let cid = cid.trim_matches(is_separator);
     vec![parse_named(cid, rest, has_types)]
+}
+
+/// Returns a path with spaces that has quotes around it or a tab after it, and the rest of its line.
+fn split_delimited_path(text: &str) -> Option<(&str, &str)> {
+    let quoted = text.trim_start_matches(['[', ' ']).strip_prefix('"');
+    let quoted = quoted.and_then(|rest| rest.split_once('"'));
+    let (path, rest) = quoted.or_else(|| text.split_once('\t'))?;
+    let is_path = path.contains(' ') && matches!(path.parse(), Ok(ContentLink::Path(_)));
+    is_path.then_some((
+        path,
+        if rest.chars().all(is_separator) {
+            ""
+        } else {
+            rest
+        },
+    ))
 }
 
 fn parse_named(cid: &str, rest: &str, has_types: bool) -> Result<Entry, InvalidLine> {
@@ -324,7 +366,7 @@ fn parse_named(cid: &str, rest: &str, has_types: bool) -> Result<Entry, InvalidL
     if word == "|" {
         return invalid("the text output lacks options of the pin; list pins with `--json`");
     }
-    if is_link(word) {
+    if is_link(word.trim_matches(is_separator)) {
         return invalid("the line has several CIDs and a name; write one CID per line");
     }
     if unread::has_cid_shape(word.trim_matches(is_separator)) {
@@ -411,7 +453,12 @@ mod tests {
         ] {
             assert_eq!(read(&line), [format!("1 {A}"), format!("1 {B}")], "{line}");
         }
-        assert!(read(&format!("{A} {B} name"))[0].contains("one CID per line"));
+        for line in [
+            format!("{A} {B} name"),
+            format!("\"{A}/a b\",\"{B}/c\",\"{B}/d\""),
+        ] {
+            assert!(read(&line)[0].contains("one CID per line"), "{line}");
+        }
     }
 
     #[test]

@@ -10,7 +10,10 @@ use std::{
 };
 
 use csv_core::{ReadRecordResult, ReaderBuilder};
-use ipfs_cluster_protocol::api::{error::truncate_for_error, link::ContentLink};
+use ipfs_cluster_protocol::api::{
+    error::truncate_for_error,
+    link::{ContentLink, path_with_blank_end},
+};
 use serde_json::Map;
 
 use super::{
@@ -139,7 +142,7 @@ fn first_rows(start: &[u8], separator: u8) -> Vec<Vec<String>> {
     Vec::new()
 }
 
-/// Row of a table. The fields have no spaces around them.
+/// Row of a table. The fields have no spaces around them, apart from those in the name of a file.
 struct Row {
     /// Line at which the row starts.
     number: u64,
@@ -203,7 +206,8 @@ impl<R: BufRead> Rows<R> {
         let starts = std::iter::once(&0).chain(ends.clone());
         let fields = starts.zip(ends).map(|(start, end)| {
             let field = self.text.get(*start..*end).unwrap_or_default();
-            field.trim_ascii().to_vec()
+            let path = str::from_utf8(field).ok().and_then(path_with_blank_end);
+            path.map_or(field.trim_ascii(), str::as_bytes).to_vec()
         });
         Ok(Some(Row {
             number: number.unwrap_or_default(),
@@ -484,7 +488,6 @@ impl Table {
             return Err(InvalidLine::new("", "the row has no CID"));
         }
         let link: ContentLink = cid
-            .trim()
             .parse()
             .map_err(|e| InvalidLine::new(&truncate_for_error(cid), e))?;
         let mut keys = Map::new();
@@ -631,6 +634,33 @@ mod tests {
                 [format!("{} {B} name=\"b\"", line + 1)],
                 "{file}"
             );
+        }
+    }
+
+    #[test]
+    fn only_a_path_keeps_its_blanks() {
+        for (file, expected) in [
+            (
+                format!("cid,name\n {A}/x , a \n"),
+                format!("2 {A}/x  name=\"a\""),
+            ),
+            (
+                format!("name;cid\r\na;\"{A}/x \"\r\n"),
+                format!("2 {A}/x  name=\"a\""),
+            ),
+            (
+                format!("cid,name\n {A} , a \n"),
+                format!("2 {A} name=\"a\""),
+            ),
+            (format!("{A}/x y \ta\n"), format!("1 {A}/x y  name=\"a\"")),
+            (format!("cid\n\"{A}/x y \"\n"), format!("2 {A}/x y ")),
+            (format!("{A}/x \t\r\n"), format!("1 {A}/x ")),
+            (format!("[\"{A}/x y\"]\n"), format!("1 {A}/x y")),
+            (format!("\t{A}/x y\t\n"), format!("1 {A}/x y")),
+            (format!("{A}/x y\ta\t\n"), format!("1 {A}/x y name=\"a\"")),
+            (format!("{A}/x a\n"), format!("1 {A}/x name=\"a\"")),
+        ] {
+            assert_eq!(read(&file).unwrap(), [expected], "{file}");
         }
     }
 

@@ -6,7 +6,7 @@ use ipfs_cluster_protocol::{
     api::{
         deny::EXCEPTION_MARKS,
         error::truncate_for_error,
-        input::clean_value,
+        input::{clean_value, unquote},
         link::{self, ContentLink, site_path, unescape_path},
         site::parse_host,
     },
@@ -163,6 +163,14 @@ impl Subject {
 
     /// Parses a path or a link as a gateway does: decodes the escapes, and ignores the query.
     pub fn parse_link(text: &str) -> Result<Self, String> {
+        // A pasted rule with such a blank would deny nothing, and without it, a rule could deny the wrong file.
+        let spellings = [text, unquote(text.trim())];
+        if let Some(path) = spellings.into_iter().find_map(link::path_with_blank_end) {
+            let path = truncate_for_error(path);
+            return Err(format!(
+                "invalid rule {path:?}: it ends with a blank; remove it, or write %20 if the name has it"
+            ));
+        }
         let path = rule_path(clean_value(text));
         let parsed = path.and_then(|path| Self::parse(&path).or_else(|_| Self::parse_copy(&path)));
         parsed.map_err(|cause| {
@@ -280,8 +288,8 @@ impl fmt::Display for Subject {
 }
 
 /// Parses a rule for the cluster: a path, a link, or the result of [`format_rule`].
-pub fn parse_rule(text: &str) -> Result<RuleHash, String> {
-    let text = clean_value(text);
+pub fn parse_rule(typed: &str) -> Result<RuleHash, String> {
+    let text = clean_value(typed);
     let only_in_files = |what: &str| {
         let text = truncate_for_error(text);
         format!("invalid rule {text:?}: {what} work only in the files of cluster.denylists")
@@ -290,7 +298,7 @@ pub fn parse_rule(text: &str) -> Result<RuleHash, String> {
         return Err(only_in_files("exceptions and rules with *"));
     }
     let Some(hash) = text.strip_prefix("//").filter(|hash| !hash.contains('/')) else {
-        return Ok(Subject::parse_link(text)?.hash());
+        return Ok(Subject::parse_link(typed)?.hash());
     };
     let bytes = Base::Base58Btc.decode(truncate_for_error(hash));
     let bytes = bytes.unwrap_or_default();

@@ -125,6 +125,21 @@ fn commands_and_lists_read_text_alike() {
 }
 
 #[test]
+fn rule_with_a_blank_after_a_name_is_refused() {
+    let root = cid(1);
+    for text in [format!("{root}/x "), format!("\"/ipfs/{root}/x \"\n")] {
+        assert!(
+            parse_rule(&text).unwrap_err().contains("write %20"),
+            "{text}"
+        );
+    }
+    for (text, path) in [("/x%20", "/x "), ("/x\r\n", "/x"), (" ", "")] {
+        let subject = Subject::parse(&format!("{root}{path}")).unwrap();
+        assert_eq!(parse_rule(&format!(" {root}{text}")), Ok(subject.hash()));
+    }
+}
+
+#[test]
 fn path_without_root_applies_below_all_roots() {
     assert_rules("a/b", &["@/a/b", "/ipns/a.test/a/b"], &["@/a", "@/c/a/b"]);
     assert_rules("/a/*\n+a/b", &["@/a", "@/a/c"], &["@", "@/a/b"]);
