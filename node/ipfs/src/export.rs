@@ -8,7 +8,6 @@ use ipfs_cluster_protocol::{
     api::content::{ContentEntry, ContentKind},
     content::{
         Block, RAW,
-        dag_pb::DagPbNode,
         links::links,
         list::{DirectoryReader, EntryKind, entry_info},
         path::{ContentPath, is_file_name},
@@ -293,13 +292,8 @@ impl TarStream {
         let (Some(cid), ContentKind::Symlink) = (entry.cid, entry.kind) else {
             return Ok(None);
         };
-        let node = DagPbNode::decode(&self.source.get(&cid).await?).map_err(IpfsError::rejected)?;
-        Ok(Some(
-            node.unixfs()
-                .map_err(IpfsError::rejected)?
-                .data
-                .unwrap_or_default(),
-        ))
+        let info = entry_info(&cid, &self.source.get(&cid).await?)?;
+        Ok(info.link_bytes().map(<[u8]>::to_vec))
     }
 
     /// Returns the next entry in depth-first order, and sets `path` to its path.

@@ -2,6 +2,9 @@
 //!
 //! **Invariant:** the memory of a request does not grow with the directories. A few small blocks
 //! that link to each other many times form a directory tree of any size.
+//!
+//! **Invariant:** a stream of entries reads its blocks in tasks. Its caller reads files and other directories while
+//! it does not poll the stream, and needs the same connections for that.
 
 use std::{
     collections::VecDeque,
@@ -165,7 +168,7 @@ async fn next_page(
     let Some(cid) = directory.next_block() else {
         return Ok(None);
     };
-    let block = source.get(&cid).await?;
+    let block = ReadAhead::new(source).get(cid, iter::empty()).await?;
     let links = directory.push_block(&block)?;
     let units = block.len() / ENTRY_BYTES + links.len() + directory.pending_blocks();
     let permit = memory.0.clone().try_acquire_many_owned(units as u32);
@@ -198,8 +201,9 @@ pub(super) async fn named_entries(
         let source = source.clone();
         async move {
             let link = link?;
-            let info = read_info(&source, &link.cid).await?;
-            let entry = entry_of(&link, info);
+            let (cid, mut read) = (link.cid, JoinSet::new());
+            read.spawn(async move { read_info(&source, &cid).await });
+            let entry = entry_of(&link, fetched(read, cid).await?);
             Ok((link.name, entry))
         }
     });
@@ -270,6 +274,16 @@ pub async fn collect_directory(
 /// Running fetch of a block. Dropping the set cancels its only task.
 type Fetch = JoinSet<Result<Bytes, IpfsError>>;
 
+/// Returns the result of the task that reads a block.
+async fn fetched<T: 'static>(
+    mut task: JoinSet<Result<T, IpfsError>>,
+    cid: Cid,
+) -> Result<T, IpfsError> {
+    let canceled = || IpfsError::Unreachable(format!("fetch of block {cid} was canceled"));
+    let result = task.join_next().await;
+    result.and_then(Result::ok).ok_or_else(canceled)?
+}
+
 /// Fetches blocks ahead of their reader.
 ///
 /// The fetches are tasks, so that they complete even while the client stops reading. Otherwise,
@@ -303,12 +317,8 @@ impl ReadAhead {
             self.fetches.push_back(fetch);
         }
         drop(running);
-        let fetched = match self.fetches.pop_front() {
-            Some((_, mut fetch)) => fetch.join_next().await,
-            None => None,
-        };
-        let canceled = || IpfsError::Unreachable(format!("fetch of block {cid} was canceled"));
-        fetched.and_then(Result::ok).ok_or_else(canceled)?
+        let first = self.fetches.pop_front().map(|(_, fetch)| fetch);
+        fetched(first.unwrap_or_default(), cid).await
     }
 
     fn start_fetch(&self, cid: Cid) -> Fetch {
@@ -334,9 +344,12 @@ pub async fn cat_range(
 ) -> Result<IpfsStream<Bytes>, IpfsError> {
     match read_file(source, root, (offset, length)).await {
         Err(error) if error == IpfsError::rejected(ReadError::Symlink) => {
-            let (size, bytes) = size_and_link_bytes(source, root).await?;
-            let [start, end] = [offset, offset.saturating_add(length)].map(|n| n.min(size));
-            let bytes = bytes.ok_or(error)?.slice(start as usize..end as usize);
+            let info = readable_info(source, root).await?;
+            let [start, end] =
+                [offset, offset.saturating_add(length)].map(|n| n.min(info.read_size()));
+            let bytes = Bytes::copy_from_slice(
+                &info.link_bytes().ok_or(error)?[start as usize..end as usize],
+            );
             Ok(stream::iter([Ok(bytes)]).boxed())
         }
         content => content,
@@ -346,19 +359,14 @@ pub async fn cat_range(
 /// Returns the number of the bytes that [`cat`] returns.
 #[doc(hidden)]
 pub async fn cat_size(source: &Source, root: Cid) -> Result<u64, IpfsError> {
-    Ok(size_and_link_bytes(source, root).await?.0)
+    Ok(readable_info(source, root).await?.read_size())
 }
 
-/// As in Kubo, the bytes of a symbolic link are its target.
-async fn size_and_link_bytes(
-    source: &Source,
-    root: Cid,
-) -> Result<(u64, Option<Bytes>), IpfsError> {
+async fn readable_info(source: &Source, root: Cid) -> Result<EntryInfo, IpfsError> {
     let info = entry_info(&root, &source.get(&root).await?)?;
     match info.kind {
-        EntryKind::File => Ok((info.size, None)),
         EntryKind::Directory => Err(IpfsError::rejected(ReadError::Directory)),
-        EntryKind::Symlink(target) => Ok((target.len() as u64, Some(target.into()))),
+        _ => Ok(info),
     }
 }
 

@@ -230,6 +230,15 @@ pub(crate) fn by_path(path: &str) -> Option<&'static Row> {
     })
 }
 
+/// Returns the command that Kubo executes for the decoded path of a URL, and the argument in that path.
+pub(crate) fn as_in_kubo(path: &str) -> Option<(&'static Row, Option<&str>)> {
+    let command = path.strip_prefix(COMMANDS_PATH)?;
+    by_name(command).map(|row| (row, None)).or_else(|| {
+        let (name, argument) = command.rsplit_once('/')?;
+        Some((by_name(name)?, Some(argument)))
+    })
+}
+
 /// Returns the scope that a request requires.
 pub(crate) fn request_scope(uri: &http::Uri) -> TokenScope {
     by_path(uri.path()).map_or(TokenScope::Admin, |row| row.scope)

@@ -9,7 +9,7 @@ use ipfs_cluster_control::cluster::{Cluster, Commit, ReadConsistency};
 use ipfs_cluster_protocol::{
     api::{
         error::{parse_cid, parse_peer, truncate_for_error},
-        link::ContentLink,
+        link::{ContentLink, split_scheme},
         query::Query,
     },
     content::path::ContentPath,
@@ -131,6 +131,14 @@ pub(crate) fn path_of_link(argument: &str) -> Option<String> {
     let is_plain = argument.starts_with("/ipns/") || ContentPath::parse(argument).is_ok();
     let link = argument.parse::<ContentLink>().ok().filter(|_| !is_plain)?;
     Some(link.to_string())
+}
+
+/// Returns the path that Kubo reads for an argument. It only replaces the scheme of a URI, and decodes no escapes.
+pub(crate) fn path_in_kubo(argument: &str) -> String {
+    match split_scheme(argument) {
+        Some((scheme, rest)) if scheme.starts_with("ip") => format!("/{scheme}/{rest}"),
+        _ => argument.to_owned(),
+    }
 }
 
 /// Error of an invalid IPFS path.

@@ -243,9 +243,12 @@ fn trailer(error: Option<String>, on_success: TrailerOnSuccess) -> Option<Frame<
     if error.is_none() && on_success == TrailerOnSuccess::Absent {
         return None;
     }
-    let mut trailers = HeaderMap::new();
-    trailers.insert(STREAM_ERROR, header_value(&error.unwrap_or_default()));
-    Some(Frame::trailers(trailers))
+    Some(error_trailer(&error.unwrap_or_default()))
+}
+
+/// Returns the trailer that ends a stream with an error.
+pub(crate) fn error_trailer(error: &str) -> Frame<Bytes> {
+    Frame::trailers(HeaderMap::from_iter([(STREAM_ERROR, header_value(error))]))
 }
 
 /// Converts a text to a header value. Spaces replace control characters.

@@ -100,6 +100,25 @@ pub struct EntryInfo {
     pub attributes: Attributes,
 }
 
+impl EntryInfo {
+    /// Returns the bytes that a read of a symbolic link gives. As in Kubo, they are its target.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn link_bytes(&self) -> Option<&[u8]> {
+        match &self.kind {
+            EntryKind::Symlink(target) => Some(target),
+            EntryKind::File | EntryKind::Directory => None,
+        }
+    }
+
+    /// Returns the number of the bytes that a read gives, or 0 for a directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read_size(&self) -> u64 {
+        (self.link_bytes()).map_or(self.size, |bytes| bytes.len() as u64)
+    }
+}
+
 /// Type of a directory entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EntryKind {

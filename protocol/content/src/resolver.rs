@@ -25,6 +25,9 @@ pub struct PathResolver {
     /// Whether the other names select a value within the node.
     ends_inside: bool,
     reads_fields: bool,
+    prefers_positions: bool,
+    /// Whether the last block was left through `Links/N/Hash`.
+    took_position: bool,
 }
 
 impl PathResolver {
@@ -37,6 +40,8 @@ impl PathResolver {
             lookup: None,
             ends_inside: false,
             reads_fields: false,
+            prefers_positions: false,
+            took_position: false,
         }
     }
 
@@ -45,6 +50,21 @@ impl PathResolver {
     pub fn with_fields(mut self) -> Self {
         self.reads_fields = true;
         self
+    }
+
+    /// If set, reads `Links/N/Hash` as fields even in a directory with the entry `Links`, as Kubo does below `/ipld/`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn below_ipld(mut self, is_ipld: bool) -> Self {
+        self.prefers_positions = is_ipld;
+        self
+    }
+
+    /// Returns whether the last step has selected a link of a dag-pb node by its position instead of its name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn took_position(&self) -> bool {
+        self.took_position
     }
 
     /// Returns the current node with the remaining names. At the end, these lead to a value within it.
@@ -73,7 +93,10 @@ impl PathResolver {
         let Some(name) = self.rest.segments.first() else {
             return Ok(());
         };
-        if [DAG_CBOR, DAG_JSON].contains(&cid.0.codec()) {
+        self.took_position = false;
+        let is_position = cid.0.codec() == DAG_PB
+            && matches!(&self.rest.segments[..], [a, _, b, ..] if a == "Links" && b == "Hash");
+        if [DAG_CBOR, DAG_JSON].contains(&cid.0.codec()) || is_position && self.prefers_positions {
             return self.follow_values(block);
         }
         let is_root = self.lookup.is_none();
@@ -117,7 +140,10 @@ impl PathResolver {
             used += 1;
         }
         match value {
-            Ipld::Link(next) => self.enter(**next, used),
+            Ipld::Link(next) => {
+                self.took_position = cid.0.codec() == DAG_PB;
+                self.enter(**next, used)
+            }
             _ => {
                 self.ends_inside = true;
                 Ok(())
@@ -209,6 +235,21 @@ mod tests {
         }
         let fields = start(root, "a/0/d/Links/0/Hash").with_fields();
         assert_eq!(blocks.resolve(fields), Ok((all, String::new())));
+    }
+
+    #[test]
+    fn position_wins_over_a_name_only_below_ipld() {
+        let mut blocks = Blocks::default();
+        let mut node = blocks.add(RAW, b"text".to_vec());
+        for name in ["Hash", "0", "Links"] {
+            node = blocks.add_node(Some(&[8, 1]), name, node);
+        }
+        for (is_ipld, names_left) in [(false, 2), (true, 0)] {
+            let mut resolver = start(node, "Links/0/Hash").below_ipld(is_ipld);
+            resolver.push_block(&blocks.0[&node]).unwrap();
+            let found = (resolver.took_position(), resolver.rest().segments.len());
+            assert_eq!(found, (is_ipld, names_left));
+        }
     }
 
     #[test]

@@ -121,7 +121,9 @@ fn added_tree_is_readable_at_another_peer() {
 fn get_keeps_names_that_are_not_utf8() {
     use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
     run_test(async {
-        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let gateway = "CLUSTER_EMBEDDED_GATEWAYLISTENMULTIADDRESS";
+        let cluster =
+            Cluster::start(Setup::with_peers(1).with_env(gateway, "/ip4/127.0.0.1/tcp/0")).await;
         let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
         let (tree, name) = (temp.path().join("u"), OsStr::from_bytes);
         let files: [(&[u8], &str); 5] = [
@@ -147,6 +149,19 @@ fn get_keeps_names_that_are_not_utf8() {
                 assert_eq!(fs::read_to_string(copy.join(name(path))).unwrap(), text);
             }
             assert_eq!(fs::read_link(copy.join("link")).unwrap(), name(b"caf\xe9"));
+
+            let (root, request) = (root.trim(), ipfs_cluster_tests::http::request);
+            let (link, list) = (
+                format!("/ipfs/{root}/link"),
+                format!("/api/v0/ls?arg={root}"),
+            );
+            let served = request(peer.gateway_port(), "GET", &link).await.unwrap();
+            assert_eq!(served.body[..], b"caf\xe9"[..]);
+            let listed = request(peer.proxy_port(), "POST", &list)
+                .await
+                .unwrap()
+                .text();
+            assert!(listed.contains(r#""Size":4,"Type":4"#), "{listed}");
         }
     });
 }

@@ -219,6 +219,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         KUBO,
         uploads::complete_waiting_pin,
     ),
+    (
+        "proxy_hashes_the_reads_of_kubo",
+        KUBO,
+        verify::hash_reads_of_proxy,
+    ),
     ("paths_through_kubo_are_hashed", KUBO, verify::hash_paths),
     (
         "kubo_that_hashes_no_reads_is_reported",

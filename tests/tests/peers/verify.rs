@@ -1,6 +1,9 @@
 //! A bit flips in a block of Kubo, which serves the block without a check.
 
-use ipfs_cluster_ipfs::BlockSource;
+use ipfs_cluster_ipfs::{
+    BlockSource,
+    denylist::{Denylist, ENTRY_BY_POSITION, RuleList},
+};
 use ipfs_cluster_tests::{Cluster, Setup, corrupt::flip_stored_bit, http, random_bytes, run_test};
 
 use crate::kubo::KuboDaemon;
@@ -101,6 +104,18 @@ pub(crate) fn hash_paths() {
         let inside = node.resolve(&format!("/ipfs/{signed}/signatures")).await;
         assert!(inside.unwrap_err().to_string().contains("value within"));
 
+        let denylist = Denylist::default();
+        denylist.set_lists(vec![RuleList::parse("", b"/ipns/a.test").unwrap().into()]);
+        let guarded = kubo.client().with_denylist(denylist.clone());
+        for path in [&paths[2], &paths[4], &paths[5]] {
+            let refused = guarded.resolve(path).await.unwrap_err().to_string();
+            assert!(refused.contains(ENTRY_BY_POSITION), "{path}: {refused}");
+            assert!(
+                denylist.check_forwarded(&guarded, path).await.is_err(),
+                "{path}"
+            );
+        }
+
         let large = format!(
             r#"{{"a":[{}0],"b":{{"/":"{entry}"}}}}"#,
             "0,".repeat(300_000)
@@ -130,7 +145,7 @@ pub(crate) fn report_unhashed_reads() {
         let overview = peer.wait_for_ctl(&["overview"], step).await;
         assert_eq!(overview.matches(step).count(), 1, "{overview}");
 
-        // The setting protects the clients of the proxy, and the repair still works.
+        // With the setting, Kubo refuses the block itself, and the repair still works.
         flip_stored_bit(&nodes[1].repo().join("blocks"), &data[..32]);
         let proxy = format!("--api=/ip4/127.0.0.1/tcp/{}", peer.proxy_port());
         let cat = || nodes[1].command().args([&proxy, "cat", &cid]).output();
@@ -140,5 +155,100 @@ pub(crate) fn report_unhashed_reads() {
         assert!((out + &err).contains("ipfs-cluster-ctl verify"), "{err}");
         assert_eq!(peer.ctl(&["verify", &cid]).0, 0);
         assert!(cat().unwrap().stdout == data);
+    });
+}
+
+/// Adds more entries than the peer reads at once.
+fn add_files(kubo: &KuboDaemon, files: &std::path::Path, data: &[u8]) -> String {
+    std::fs::create_dir_all(files.join("b")).unwrap();
+    std::os::unix::fs::symlink("large", files.join("a")).unwrap();
+    for name in (0..40).flat_map(|n| [format!("b/{n}"), format!("c{n}")]) {
+        std::fs::write(files.join(&name), name).unwrap();
+    }
+    std::fs::write(files.join("large"), data).unwrap();
+    std::fs::write(files.join("small"), "text of the small file").unwrap();
+    kubo.run(&["add", "-Qr", files.to_str().unwrap()])
+}
+
+/// Each of these responses occupies a connection to Kubo while the peer repeats its read.
+async fn read_at_once(proxy: u16, file: &str, data: &[u8]) {
+    let path = format!("/api/v0/cat?arg={file}&length=300000");
+    let burst = (0..200).map(|_| http::request(proxy, "POST", &path));
+    for response in futures::future::join_all(burst).await {
+        assert!(response.unwrap().body[..] == data[..300_000]);
+    }
+}
+
+pub(crate) fn hash_reads_of_proxy() {
+    run_test(async {
+        let (kubo, dir) = (KuboDaemon::offline(), tempfile::tempdir().unwrap());
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let (data, files) = (random_bytes(1_000_000), dir.path().join("files"));
+        let root = add_files(&kubo, &files, &data);
+        let (large, small) = (format!("{root}/large"), format!("{root}/small"));
+        let lines = dir.path().join("lines");
+        std::fs::write(&lines, format!("{large}\n")).unwrap();
+        let run = |port: u16, arguments: &[&str]| {
+            let _ = std::fs::remove_dir_all(dir.path().join("saved"));
+            let mut command = kubo.command();
+            command.arg(format!("--api=/ip4/127.0.0.1/tcp/{port}"));
+            let input = std::fs::File::open(&lines).unwrap();
+            command
+                .current_dir(&dir)
+                .stdin(input)
+                .args(arguments)
+                .output()
+                .unwrap()
+        };
+        let proxy = cluster.peers[0].proxy_port();
+        let reads: [&[&str]; 12] = [
+            &["cat", &large],
+            &["cat"],
+            &["cat", "--offline", &small],
+            &["get", &root, "-o", "saved"],
+            &["get", "-aC", &root, "-o", "archive"],
+            &["dag", "export", &root],
+            &["dag", "get", &small],
+            &["block", "get", &small],
+            &["ls", &root],
+            &["refs", "-r", &root],
+            &["cat", "-l", "1000", &large],
+            &["resolve", &small],
+        ];
+        for arguments in reads {
+            let (own, passed) = (run(kubo.api_port(), arguments), run(proxy, arguments));
+            assert!(passed.status.success(), "{arguments:?}");
+            assert!(own.stdout == passed.stdout, "{arguments:?}");
+        }
+
+        read_at_once(proxy, &large, &data).await;
+
+        for bytes in [&data[900_000..900_032], b"text of the small file"] {
+            flip_stored_bit(&kubo.repo().join("blocks"), bytes);
+        }
+        let (damaged, whole) = reads.split_at(10);
+        // Kubo hashes the blocks of an export itself.
+        for arguments in damaged
+            .iter()
+            .filter(|arguments| !arguments.contains(&"export"))
+        {
+            let own = run(kubo.api_port(), arguments);
+            assert!(own.status.success(), "Kubo fails: {arguments:?}");
+            let failed = run(proxy, arguments);
+            let text = [&failed.stdout[..], &failed.stderr]
+                .map(String::from_utf8_lossy)
+                .concat();
+            assert!(!failed.status.success(), "proxy succeeds: {arguments:?}");
+            assert!(
+                text.contains("ipfs-cluster-ctl verify"),
+                "{arguments:?}: {:?}",
+                failed.stderr
+            );
+            assert!(arguments[0] != "cat" || data.starts_with(&failed.stdout));
+        }
+        for arguments in whole {
+            assert!(run(proxy, arguments).status.success(), "{arguments:?}");
+        }
     });
 }

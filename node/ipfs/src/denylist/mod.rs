@@ -17,7 +17,7 @@ use std::{future::pending, sync::Arc};
 
 use ipfs_cluster_protocol::{
     api::error::truncate_for_error,
-    content::{Block, DAG_PB, dag_pb::DagPbNode, path::ContentPath, resolver::PathResolver},
+    content::{Block, dag_pb::DagPbNode, path::ContentPath, resolver::PathResolver},
     deny::DeniedHashes,
     id::{Cid, PeerId},
 };
@@ -145,7 +145,7 @@ impl Denylist {
             None => subject.to_path(),
         };
         let resolver = PathResolver::new(ContentPath::parse(&path)?).with_fields();
-        let last = self.follow_names(source, resolver, is_ipld).await?;
+        let last = self.follow(source, resolver.below_ipld(is_ipld)).await?;
         self.check_cid(&last.root)
     }
 
@@ -173,38 +173,24 @@ impl Denylist {
     pub async fn follow(
         &self,
         source: &dyn BlockSource,
-        resolver: PathResolver,
-    ) -> Result<ContentPath, IpfsError> {
-        self.follow_names(source, resolver, false).await
-    }
-
-    /// `is_ipld` is set if `Links` is the field even in a directory with such an entry, as in Kubo.
-    async fn follow_names(
-        &self,
-        source: &dyn BlockSource,
         mut resolver: PathResolver,
-        is_ipld: bool,
     ) -> Result<ContentPath, IpfsError> {
-        loop {
-            let names = &resolver.rest().segments;
-            let is_position = matches!(&names[..], [a, _, b, ..] if a == "Links" && b == "Hash");
-            let before = names.len();
-            let Some(block) = read::follow_block(source, &mut resolver).await? else {
-                return Ok(resolver.rest().clone());
-            };
-            let is_field = is_ipld || resolver.rest().segments.len() + 1 < before;
-            if is_position && is_field {
-                self.check_position(&block, &resolver.rest().root)?;
-            }
+        while let Some(block) = read::follow_block(source, &mut resolver).await? {
+            self.check_step(&block, &resolver)?;
         }
+        Ok(resolver.rest().clone())
     }
 
-    /// Checks the step from a block to `target` through `Links/N/Hash`.
-    pub(crate) fn check_position(&self, block: &Block, target: &Cid) -> Result<(), IpfsError> {
-        if block.cid.0.codec() != DAG_PB || self.is_empty() {
+    /// Checks the step that a resolver has just taken through a block.
+    pub(crate) fn check_step(
+        &self,
+        block: &Block,
+        resolver: &PathResolver,
+    ) -> Result<(), IpfsError> {
+        if !resolver.took_position() || self.is_empty() {
             return Ok(());
         }
-        self.check_cid(target)?;
+        self.check_cid(&resolver.rest().root)?;
         let links = DagPbNode::decode(&block.data).map(|node| node.links);
         match links.is_ok_and(|links| links.iter().any(|link| !link.name.is_empty())) {
             true => Err(IpfsError::rejected(ENTRY_BY_POSITION)),

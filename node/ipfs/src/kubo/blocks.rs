@@ -88,9 +88,7 @@ impl Upload for Kubo {
         let blocks = stream::iter(blocks).map(Ok);
         blocks
             .try_for_each_concurrent(CONCURRENT_CHECKS, |block| self.check_stored(block))
-            .await?;
-        self.uploads.fetch_add(1, Ordering::Relaxed);
-        Ok(())
+            .await
     }
 
     fn complete(self: Box<Self>) {}
@@ -108,7 +106,7 @@ impl BlockSource for Kubo {
             return Ok(Bytes::copy_from_slice(data));
         }
         let timeout = self.timeouts.request;
-        let command = Command::new("block/get").with_argument("arg", cid);
+        let command = self.read_command("block/get", cid);
         let response = self.rpc.post(command, timeout).await;
         let response = response.map_err(|error| match state_in_error(&error) {
             Some(BlockState::Corrupt) => corrupt(*cid),

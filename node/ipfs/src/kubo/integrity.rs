@@ -33,11 +33,11 @@ const CORRUPT_RM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Line of `refs`.
 #[derive(Deserialize)]
-pub(super) struct RefLine {
+struct RefLine {
     #[serde(rename = "Ref")]
     link: String,
     #[serde(rename = "Err", default)]
-    pub(super) error: String,
+    error: String,
 }
 
 #[async_trait]

@@ -12,15 +12,11 @@ mod records;
 mod rpc;
 #[cfg(test)]
 mod tests;
-mod waiting_pin;
 mod write_check;
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -85,8 +81,8 @@ pub struct Kubo {
     pin_names_supported: Arc<OnceCell<bool>>,
     /// Whether the node accepts only one block per `block/put`, as js-ipfs does.
     single_block_puts: Arc<AtomicBool>,
-    /// Number of the stored batches of blocks.
-    uploads: Arc<AtomicU64>,
+    /// Whether a read fails at a missing block instead of fetching it.
+    reads_offline: bool,
     /// Held while the node searches its repository for corrupt blocks.
     discarding: Arc<tokio::sync::Mutex<()>>,
     write_check: Arc<write_check::WriteCheck>,
@@ -226,13 +222,16 @@ impl Kubo {
         Self::with_client(HttpClient::new(env.connect.clone(), addr), timeouts)
     }
 
-    fn with_client(http: HttpClient, timeouts: KuboTimeouts) -> Self {
+    /// Like [`Self::new`], with existing connections.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_client(http: HttpClient, timeouts: KuboTimeouts) -> Self {
         Self {
             rpc: RpcClient::new(http),
             timeouts,
             pin_names_supported: Arc::default(),
             single_block_puts: Arc::default(),
-            uploads: Arc::default(),
+            reads_offline: false,
             discarding: Arc::default(),
             write_check: Arc::default(),
             denylist: Denylist::default(),
@@ -243,6 +242,25 @@ impl Kubo {
     #[must_use]
     pub fn with_denylist(self, denylist: Denylist) -> Self {
         Self { denylist, ..self }
+    }
+
+    /// Returns a client whose reads fail at a missing block if this is set.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_offline_reads(self, reads_offline: bool) -> Self {
+        Self {
+            reads_offline,
+            ..self
+        }
+    }
+
+    /// Returns the command that reads a block or a path for a client.
+    fn read_command(&self, name: &str, argument: impl std::fmt::Display) -> Command {
+        let command = Command::new(name).with_argument("arg", argument);
+        match self.reads_offline {
+            true => command.with_argument("offline", true),
+            false => command,
+        }
     }
 
     /// Returns the metric of the response times.
@@ -434,21 +452,7 @@ impl IpfsNode for Kubo {
         if request.mode == PinMode::Recursive && self.update_pin(&request).await {
             return Ok(());
         }
-        let blocks = AtomicU64::new(0);
-        let mut report = |seen: PinProgress| {
-            blocks.store(seen.blocks, Ordering::Relaxed);
-            progress(seen);
-        };
-        let repeated = async {
-            self.until_overtaken(&request, &blocks).await;
-            self.add_pin(&request, &mut |_| {}).await
-        };
-        // The first request stays, because it keeps a garbage collection from the blocks.
-        tokio::select! {
-            biased;
-            pinned = self.add_pin(&request, &mut report) => pinned,
-            Ok(()) = repeated => Ok(()),
-        }
+        self.add_pin(&request, &mut progress).await
     }
 
     async fn unpin(&self, cid: Cid) -> Result<(), IpfsError> {

@@ -14,7 +14,7 @@ use ipfs_cluster_protocol::{
 };
 use serde::Deserialize;
 
-use super::{Kubo, rpc::Command};
+use super::Kubo;
 use crate::{
     IpfsError,
     denylist::{Subject, is_ipld},
@@ -47,14 +47,16 @@ impl Kubo {
         namespace: &str,
         start: ContentPath,
     ) -> Result<Result<ContentPath, PathError>, IpfsError> {
-        let mut resolver = PathResolver::new(start);
+        let begin = |path| PathResolver::new(path).below_ipld(namespace == "ipld");
+        let mut resolver = begin(start);
         while let Some(block) = read::next_on_path(self, &resolver).await? {
             let codec = resolver.rest().root.0.codec();
-            // Below `/ipld/`, a name selects a field of a directory instead of an entry.
-            let is_field = codec == DAG_PB && namespace == "ipld";
-            if !is_field && [DAG_CBOR, DAG_JSON, DAG_PB, RAW].contains(&codec) {
+            if [DAG_CBOR, DAG_JSON, DAG_PB, RAW].contains(&codec) {
                 match resolver.push_block(&block.data) {
-                    Ok(()) => continue,
+                    Ok(()) => {
+                        self.denylist.check_step(&block, &resolver)?;
+                        continue;
+                    }
                     // Kubo decodes larger values. It also accepts names such as the index `00`, which could evade a rule.
                     Err(PathError::Ipld(_)) if self.denylist.is_empty() => {}
                     Err(error) => return Ok(Err(error)),
@@ -63,10 +65,7 @@ impl Kubo {
             let Some(rest) = self.next_link(namespace, resolver.rest()).await? else {
                 break;
             };
-            if is_field {
-                self.denylist.check_position(&block, &rest.root)?;
-            }
-            resolver = PathResolver::new(rest);
+            resolver = begin(rest);
         }
         Ok(Ok(resolver.rest().clone()))
     }
@@ -101,7 +100,7 @@ impl Kubo {
     }
 
     async fn resolve_with(&self, command: &str, path: &str) -> Result<String, IpfsError> {
-        let command = Command::new(command).with_argument("arg", path);
+        let command = self.read_command(command, path);
         let response: ResolveResponse = self.rpc.post_json(command, self.timeouts.request).await?;
         Ok(response.path)
     }

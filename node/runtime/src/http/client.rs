@@ -95,6 +95,7 @@ pub enum HttpError {
 pub struct HttpClient(Arc<Pool>);
 
 /// Way to a server.
+#[derive(Clone)]
 pub(super) enum Route {
     /// The streams lead to the server, directly or through a tunnel.
     Stream(Arc<dyn Connect>),
@@ -133,6 +134,23 @@ impl fmt::Debug for HttpClient {
 }
 
 impl HttpClient {
+    /// Returns a client of the same server with other connections, `factor` times as many as the default.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_own_connections(&self, factor: usize) -> Self {
+        Self(Arc::new(Pool {
+            route: self.0.route.clone(),
+            addr: self.0.addr.clone(),
+            defaults: self.0.defaults.clone(),
+            permits: Arc::new(Semaphore::new(
+                HTTP_CONNECTIONS_MAX
+                    .saturating_mul(factor)
+                    .min(Semaphore::MAX_PERMITS),
+            )),
+            idle: Mutex::default(),
+        }))
+    }
+
     /// Creates a client that ignores `HTTP_PROXY`. The first request opens a connection.
     ///
     /// [`HttpUrl::client`](super::url::HttpUrl::client) creates the clients of outside services.

@@ -237,12 +237,12 @@ async fn unixfs(
             None => unknown_block(request, cid, block).await,
         };
     };
-    let entry = ContentEntry::new(request.file_name(), cid, description);
+    let entry = ContentEntry::new(request.file_name(), cid, description.clone());
     match entry.kind {
         ContentKind::File => file(source, request, &entry, (cid, cid)).await,
         ContentKind::Symlink => {
-            let target = Bytes::from(entry.target.unwrap_or_default());
-            let len = Some(target.len() as u64);
+            let target = Bytes::copy_from_slice(description.link_bytes().unwrap_or_default());
+            let len = Some(description.read_size());
             let response = ContentResponse::new("inode/symlink", format!("\"{cid}\""), len);
             response.of_block(&request.ranges, target).await
         }

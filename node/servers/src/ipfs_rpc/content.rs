@@ -75,10 +75,9 @@ impl LsLink {
             mode @ 1.. if entry.kind == ContentKind::Directory => mode | GO_DIRECTORY,
             mode => mode,
         };
-        let target_size = entry.target.as_ref().map(|target| target.len() as u64);
         Self {
             hash: entry.cid.map_or_else(String::new, |c| encoder.encode(&c)),
-            size: target_size.unwrap_or(entry.size),
+            size: entry.size,
             r#type: match entry.kind {
                 ContentKind::Directory => 1,
                 ContentKind::File => 2,
@@ -135,7 +134,18 @@ impl Lister {
         let encoder = self.encoder;
         if self.resolves_entries {
             let entries = read::list_directory(&self.source, directory, &self.memory).await?;
-            return Ok(entries.map_ok(move |e| LsLink::new(e, encoder)).boxed());
+            let source = self.source.clone();
+            let links = entries.and_then(move |mut entry| {
+                let source = source.clone();
+                async move {
+                    // The entry has the target as text, which may differ from its bytes.
+                    if let (Some(cid), ContentKind::Symlink) = (entry.cid, entry.kind) {
+                        entry.size = read::cat_size(&source, cid).await?;
+                    }
+                    Ok(LsLink::new(entry, encoder))
+                }
+            });
+            return Ok(links.boxed());
         }
         let links = read::directory_links(&self.source, directory, &self.memory).await?;
         let links = links.map_ok(move |link| LsLink::unresolved(&link, encoder));

@@ -107,10 +107,9 @@ pub(crate) fn stat_response(
         _ => return Err(ApiError::internal("not unixfs node (proto or raw)")),
     };
     let info = entry_info(&cid, block).map_err(IpfsError::from)?;
-    let (r#type, size) = match &info.kind {
-        EntryKind::File => ("file", info.size),
-        EntryKind::Directory => ("directory", 0),
-        EntryKind::Symlink(target) => ("file", target.len() as u64),
+    let r#type = match info.kind {
+        EntryKind::Directory => "directory",
+        EntryKind::File | EntryKind::Symlink(_) => "file",
     };
     let (sizes, mtime) = (
         links.iter().map(|link| link.dag_size),
@@ -119,7 +118,7 @@ pub(crate) fn stat_response(
     let cumulative_size = sizes.fold(block.len() as u64, u64::saturating_add);
     ok(&StatOutput {
         hash: request.cid_encoder()?.encode(&cid),
-        size,
+        size: info.read_size(),
         cumulative_size,
         locality: request.flag("with-local").then_some(Locality {
             with_locality: true,

@@ -15,14 +15,14 @@ pub(crate) mod names;
 mod network;
 mod pins;
 mod refusal;
+mod repeated;
 mod repo;
 mod request;
 
 use std::{future::ready, sync::Arc, time::Duration};
 
 use futures::{future::BoxFuture, stream};
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
-use http_body::Frame;
+use http::{HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, StreamBody};
 use ipfs_cluster_control::cluster::Cluster;
 use ipfs_cluster_ipfs::{BlockSource, IpfsNode, denylist::Denylist, embedded::Embedded};
@@ -52,8 +52,12 @@ pub(super) use self::{
     names::DEFAULT_KEY,
     pins::{PinEntry, PinFilter, PinOutput, PinSelection, respond_after_pinning},
     refusal::{discard_upload, read_to_end, unsupported_command},
+    repeated::RepeatedRead,
     repo::{GcOutput, RepoStatOutput},
-    request::{CidEncoder, Command, IpfsRequest, parse_flag, parse_query},
+    request::{
+        ARGUMENTS_BYTES_MAX, CidEncoder, Command, IpfsRequest, argument_lines, parse_flag,
+        parse_query,
+    },
 };
 use super::{
     error::ApiError,
@@ -63,7 +67,7 @@ use super::{
     login::Access,
     middleware::ServerConfig,
     request::path_argument,
-    response::{self, Response, STREAM_ERROR},
+    response::{self, Response},
     service::redirect_to_clean_path,
 };
 
@@ -266,11 +270,7 @@ pub(super) async fn respond_within(
             let mut body = body?;
             match timeout_at(deadline, body.frame()).await {
                 Ok(frame) => Some((frame?, Some(body))),
-                Err(_) => {
-                    let error = HeaderValue::from_static(EXCEEDED);
-                    let trailers = HeaderMap::from_iter([(STREAM_ERROR, error)]);
-                    Some((Ok(Frame::trailers(trailers)), None))
-                }
+                Err(_) => Some((Ok(response::error_trailer(EXCEEDED)), None)),
             }
         });
         StreamBody::new(frames).boxed_unsync()

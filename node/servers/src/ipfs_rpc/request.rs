@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, header};
 use ipfs_cluster_protocol::{
-    api::{query::Query, time::parse_go_duration},
+    api::{link::path_with_blank_end, query::Query, time::parse_go_duration},
     id::{Cid, WideCid},
 };
 use multibase::Base;
@@ -18,7 +18,7 @@ use crate::{add::UploadParts, error::ApiError, filters::RequestBody, request::pa
 /// Maximum number of arguments.
 const ARGUMENTS_MAX: usize = 64 * 1024;
 /// Maximum size of the arguments in a body in bytes.
-const ARGUMENTS_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const ARGUMENTS_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Syntax and handler of a command.
 pub(crate) struct Command {
@@ -257,6 +257,13 @@ impl Command {
         Ok(ParsedQuery { arguments, options })
     }
 
+    /// Returns whether a request may have this argument or option.
+    pub(super) fn accepts(&self, key: &str, value: &str) -> bool {
+        let mut pair = Query::default();
+        pair.push(key, value);
+        self.parse_query("", &pair, &[]).is_ok()
+    }
+
     /// Checks that all required arguments are present.
     pub(crate) fn require_arguments(&self, arguments: &[String]) -> Result<(), ApiError> {
         let names = match &self.arguments {
@@ -333,6 +340,30 @@ impl IpfsRequest {
         headers: HeaderMap,
         body: RequestBody,
     ) -> Result<Self, ApiError> {
+        let mut request =
+            Self::parse_with_links(name, command, query, further, headers, body).await?;
+        let links = match name {
+            "files/cp" | "files/stat" => 1,
+            _ if name.starts_with("files/") || name.starts_with("key/") => 0,
+            _ => request.arguments.len(),
+        };
+        for argument in request.arguments.iter_mut().take(links) {
+            if let Some(path) = path_of_link(argument) {
+                *argument = path;
+            }
+        }
+        Ok(request)
+    }
+
+    /// Like [`Self::parse`], but does not convert links to paths.
+    pub(super) async fn parse_with_links(
+        name: &str,
+        command: &Command,
+        query: &Query,
+        further: &[&str],
+        headers: HeaderMap,
+        body: RequestBody,
+    ) -> Result<Self, ApiError> {
         let ParsedQuery {
             mut arguments,
             options,
@@ -350,16 +381,6 @@ impl IpfsRequest {
             body
         };
         command.limit_arguments(&arguments)?;
-        let links = match name {
-            "files/cp" | "files/stat" => 1,
-            _ if name.starts_with("files/") || name.starts_with("key/") => 0,
-            _ => arguments.len(),
-        };
-        for argument in arguments.iter_mut().take(links) {
-            if let Some(path) = path_of_link(argument) {
-                *argument = path;
-            }
-        }
         let request = Self {
             arguments,
             options,
@@ -427,8 +448,14 @@ fn parse_lines(text: &[u8]) -> Result<Vec<String>, ApiError> {
     let text = std::str::from_utf8(text).map_err(|_| {
         ApiError::bad_request("arguments in the request body are not UTF-8; convert the file")
     })?;
-    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-    Ok(lines.map(str::to_owned).collect())
+    Ok(argument_lines(text).map(str::to_owned).collect())
+}
+
+/// Returns the arguments in the text of a body.
+pub(crate) fn argument_lines(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.lines();
+    let lines = lines.map(|line| path_with_blank_end(line).unwrap_or(line.trim()));
+    lines.filter(|line| !line.is_empty())
 }
 
 /// Format of CIDs in a response.

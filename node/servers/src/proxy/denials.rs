@@ -11,15 +11,16 @@ use ipfs_cluster_control::{
     denylists::rules::{check_arguments, check_forwarded},
 };
 use ipfs_cluster_ipfs::{IpfsError, denylist::clean_path};
-use ipfs_cluster_protocol::api::{link::split_scheme, query::unescape};
+use ipfs_cluster_protocol::api::query::unescape;
 use ipfs_cluster_runtime::http::client::HttpClient;
 
 use crate::{
     add::UploadParts,
     error::ApiError,
     filters::RequestBody,
-    ipfs_commands::{COMMANDS_PATH, Denial, by_name},
-    ipfs_rpc::parse_query,
+    ipfs_commands::{Denial, as_in_kubo},
+    ipfs_rpc::{argument_lines, parse_query},
+    request::path_in_kubo,
 };
 
 /// Maximum size of the arguments in a body in bytes.
@@ -27,21 +28,14 @@ const FORM_BYTES_MAX: usize = 1024 * 1024;
 
 /// Returns the meaning of the arguments for the path of a URL, and the argument in that path.
 fn find_command(path: &str) -> (Denial, Option<&str>) {
-    let Some(command) = path.strip_prefix(COMMANDS_PATH) else {
+    match as_in_kubo(path) {
+        Some((row, argument)) => (row.denial, argument),
         // The API of Kubo can include a gateway.
-        return match path.starts_with("/ipfs/") || path.starts_with("/ipns/") {
-            true => (Denial::Content, Some(path)),
-            false => (Denial::Unchecked, None),
-        };
-    };
-    let find = |name, argument| Some((by_name(name)?.denial, argument));
-    let with_argument = || {
-        let (name, last) = command.rsplit_once('/')?;
-        find(name, Some(last))
-    };
-    find(command, None)
-        .or_else(with_argument)
-        .unwrap_or((Denial::Unchecked, None))
+        None if path.starts_with("/ipfs/") || path.starts_with("/ipns/") => {
+            (Denial::Content, Some(path))
+        }
+        None => (Denial::Unchecked, None),
+    }
 }
 
 fn unchecked(cause: impl std::fmt::Display) -> ApiError {
@@ -68,7 +62,7 @@ pub(super) async fn check(
     let (mut head, body) = request.into_parts();
     let query = parse_query(head.uri.query().unwrap_or_default()).map_err(unchecked)?;
     let form = read_form(&head, body).await?;
-    let lines = Vec::from_iter(form.lines().map(str::trim).filter(|line| !line.is_empty()));
+    let lines = Vec::from_iter(argument_lines(&form));
     let arguments = in_path.into_iter().chain(query.get_all("arg"));
     let paths = Vec::from_iter(arguments.chain(lines.iter().copied()).map(path_in_kubo));
     check_paths(
@@ -80,14 +74,6 @@ pub(super) async fn check(
     .await?;
     let body = write_form(&mut head, &lines);
     Ok(Request::from_parts(head, body))
-}
-
-/// Returns the path that Kubo reads for an argument. It only replaces the scheme of a URI, and decodes no escapes.
-fn path_in_kubo(argument: &str) -> String {
-    match split_scheme(argument) {
-        Some((scheme, rest)) if scheme.starts_with("ip") => format!("/{scheme}/{rest}"),
-        _ => argument.to_owned(),
-    }
 }
 
 async fn check_paths(
@@ -124,11 +110,16 @@ async fn check_paths(
     }
 }
 
-/// Returns the text of a form, which has one argument in each line.
-async fn read_form(head: &Parts, body: RequestBody) -> Result<String, ApiError> {
+/// Returns whether the body of a request is a form.
+pub(super) fn has_form(head: &Parts) -> bool {
     let content_type = head.headers.get(header::CONTENT_TYPE);
     let content_type = content_type.map(|value| value.as_bytes().to_ascii_lowercase());
-    if !content_type.is_some_and(|value| value.starts_with(b"multipart/form-data")) {
+    content_type.is_some_and(|value| value.starts_with(b"multipart/form-data"))
+}
+
+/// Returns the text of a form, which has one argument in each line.
+async fn read_form(head: &Parts, body: RequestBody) -> Result<String, ApiError> {
+    if !has_form(head) {
         return Ok(String::new());
     }
     let parts = UploadParts::open(&head.headers, body).map_err(unchecked)?;

@@ -17,6 +17,7 @@
 mod cluster_commands;
 mod denials;
 mod files;
+mod hashed;
 mod node;
 mod pages;
 mod pin_check;
@@ -44,7 +45,10 @@ use ipfs_cluster_runtime::{
 use warp::{Filter, filters::BoxedFilter};
 
 pub(crate) use self::files::{explain_quota, within};
-use self::node::{Headers, NodeHeaders, forward_to_kubo};
+use self::{
+    hashed::HashedReads,
+    node::{Headers, NodeHeaders},
+};
 use super::{
     add::{self, UploadTarget},
     error::ApiError,
@@ -128,6 +132,7 @@ pub(super) fn filter(
         cluster,
         node_headers: NodeHeaders::new(config),
         node: config.node.clone(),
+        reads: HashedReads::default(),
     });
     let filter = request().and(ipfs_rpc::command());
     let filter = filter.and(warp::ext::optional::<Caller>());
@@ -144,6 +149,7 @@ struct ProxyService {
     cluster: Cluster,
     node_headers: NodeHeaders,
     node: ProxyTarget,
+    reads: HashedReads,
 }
 
 /// Options of pins that only the cluster has.
@@ -491,11 +497,11 @@ impl ProxyService {
             {
                 Ok(request) => {
                     let effect = ipfs_commands::by_path(request.uri().path()).map(|row| row.effect);
-                    let response = forward_to_kubo(client, request).await;
+                    let response = Box::pin(self.reads.forward(client, request)).await;
                     if matches!(effect, Some(Effect::Files | Effect::Keys)) {
                         self.cluster.request_check_of_unreplicated();
                     }
-                    response
+                    response.unwrap_or_else(|error| error.kubo())
                 }
                 Err(refusal) => refusal.kubo(),
             },

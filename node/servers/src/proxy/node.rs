@@ -19,7 +19,7 @@ use crate::{
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time until Kubo starts a response. Kubo waits for the end of uploads and searches the
 /// network.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// Headers that depend on the web page that sends a request.
 const CORS_HEADERS: [HeaderName; 3] = [

@@ -1,4 +1,4 @@
-//! Reports a Kubo node that would give corrupt blocks to its own clients and to those of the proxy.
+//! Reports a Kubo node that would give corrupt blocks to its own clients.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ impl Cluster {
         OwnProblem::new(
             Severity::Info,
             format!(
-                "the Kubo node of {name} does not hash what it reads, so `ipfs cat` can return damaged content"
+                "the Kubo node of {name} does not hash what it reads, so its own API and gateway can return damaged content"
             ),
             "run `ipfs config --json Datastore.HashOnRead true` on its machine, and restart Kubo",
         )

@@ -1,0 +1,196 @@
+//! Hashes the blocks of the reads that Kubo answers, unless Kubo does so itself.
+//!
+//! The request and the response pass unchanged. Beside them, the peer repeats the read.
+//!
+//! **Invariant:** a client gets no more bytes than the peer's own response has so far, and the last byte only after
+//! the end of that response. Clients such as `ipfs get` stop reading when their archive is complete.
+
+use std::{sync::OnceLock, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use http::{Method, Request, StatusCode, request::Parts};
+use http_body::Frame;
+use http_body_util::{BodyExt, Full, Limited, StreamBody};
+use ipfs_cluster_ipfs::{
+    IpfsError, IpfsNode, IpfsStream,
+    kubo::{Kubo, KuboTimeouts},
+};
+use ipfs_cluster_protocol::api::query::{Query, unescape};
+use ipfs_cluster_runtime::http::{Body, BoxError, client::HttpClient};
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::node::{RESPONSE_TIMEOUT, forward_to_kubo};
+use crate::{
+    error::ApiError,
+    filters::RequestBody,
+    ipfs_commands::{Row, as_in_kubo},
+    ipfs_rpc::{ARGUMENTS_BYTES_MAX, RepeatedRead, respond_within},
+    response::{Response, STREAM_ERROR, error_trailer},
+};
+
+/// Time for which the proxy remembers whether Kubo hashes its reads.
+const SETTING_TTL: Duration = Duration::from_secs(30);
+/// Maximum time until Kubo tells that.
+const SETTING_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Reads of one Kubo node.
+#[derive(Default)]
+pub(super) struct HashedReads {
+    /// Has its own connections, because each response that waits for a repeated read occupies one.
+    kubo: OnceLock<Kubo>,
+    /// Whether the node hashes its reads, with the time of its reply.
+    setting: Mutex<Option<(Instant, bool)>>,
+}
+
+impl HashedReads {
+    /// Returns the response of Kubo to any request.
+    pub(super) async fn forward(
+        &self,
+        client: &HttpClient,
+        request: Request<RequestBody>,
+    ) -> Result<Response, ApiError> {
+        let Some((row, query)) = find_read(&request) else {
+            return Ok(forward_to_kubo(client, request).await);
+        };
+        let kubo = self.kubo.get_or_init(|| {
+            let timeouts = KuboTimeouts {
+                request: RESPONSE_TIMEOUT,
+                ..KuboTimeouts::default()
+            };
+            Kubo::with_client(
+                client.with_own_connections(RepeatedRead::REQUESTS_MAX),
+                timeouts,
+            )
+        });
+        if self.is_done_by(kubo).await {
+            return Ok(forward_to_kubo(client, request).await);
+        }
+        let (head, body) = request.into_parts();
+        let (copy, body) = copy_body(&head, body).await?;
+        let read = RepeatedRead::parse(row, &query, head.headers.clone(), copy).await;
+        let response = forward_to_kubo(client, Request::from_parts(head, body)).await;
+        match read.filter(|_| response.status() == StatusCode::OK) {
+            Some(read) => {
+                let limit = read.request.timeout().unwrap_or_default();
+                respond_within(
+                    limit,
+                    Gate::guard(response, read.hashed_lengths(kubo.clone())),
+                )
+                .await
+            }
+            None => Ok(response),
+        }
+    }
+
+    async fn is_done_by(&self, kubo: &Kubo) -> bool {
+        let known = *self.setting.lock();
+        if let Some((_, hashes)) = known.filter(|(at, _)| at.elapsed() < SETTING_TTL) {
+            return hashes;
+        }
+        let hashes = timeout(SETTING_TIMEOUT, kubo.hashes_reads()).await == Ok(Ok(true));
+        *self.setting.lock() = Some((Instant::now(), hashes));
+        hashes
+    }
+}
+
+/// Returns the command of a request that reads blocks, and its query with the argument in the path.
+fn find_read<B>(request: &Request<B>) -> Option<(&'static Row, Query)> {
+    let path = unescape(request.uri().path()).filter(|_| request.method() == Method::POST)?;
+    let (row, argument) = as_in_kubo(&path).filter(|(row, _)| RepeatedRead::exists_for(row))?;
+    let given = Query::parse(request.uri().query().unwrap_or_default());
+    let mut query = Query::default();
+    let argument = argument.map(|argument| ("arg", argument));
+    for (key, value) in argument.into_iter().chain(given.pairs()) {
+        query.push(key, value);
+    }
+    Some((row, query))
+}
+
+/// Returns a body with arguments twice.
+async fn copy_body(
+    head: &Parts,
+    body: RequestBody,
+) -> Result<(RequestBody, RequestBody), ApiError> {
+    if !super::denials::has_form(head) {
+        return Ok((RequestBody::default(), body));
+    }
+    let read = Limited::new(body, ARGUMENTS_BYTES_MAX).collect().await;
+    let bytes = read.map_err(|e| {
+        ApiError::bad_request(format_args!(
+            "failed to read the arguments: {e}; send at most {ARGUMENTS_BYTES_MAX} bytes at once"
+        ))
+    })?;
+    let full = Full::new(bytes.to_bytes()).map_err(|never| match never {});
+    Ok((full.clone().boxed(), full.boxed()))
+}
+
+/// Response of Kubo that follows the peer's own one.
+struct Gate {
+    body: Body,
+    received: u64,
+    /// Last byte of those received.
+    held: Bytes,
+    lengths: IpfsStream<usize>,
+    hashed: u64,
+}
+
+impl Gate {
+    /// Fails with a status if already the start has a fault, and otherwise with a trailer.
+    async fn guard(response: Response, lengths: IpfsStream<usize>) -> Result<Response, ApiError> {
+        let (head, body) = response.into_parts();
+        let mut gate = Self {
+            body,
+            received: 0,
+            held: Bytes::new(),
+            lengths,
+            hashed: 0,
+        };
+        gate.hash_up_to(1).await?;
+        let frames = stream::try_unfold(Some(gate), async |gate| {
+            let Some(mut gate) = gate else {
+                return Ok::<_, BoxError>(None);
+            };
+            let frame = gate.body.frame().await.transpose()?;
+            let is_data = frame.as_ref().is_some_and(Frame::is_data);
+            Ok(Some(match gate.pass(frame).await {
+                Ok(frames) => (frames, is_data.then_some(gate)),
+                Err(error) => (vec![error_trailer(&error.to_string())], None),
+            }))
+        });
+        let frames = frames.map_ok(|frames| stream::iter(frames).map(Ok));
+        let body = StreamBody::new(frames.try_flatten()).boxed_unsync();
+        Ok(Response::from_parts(head, body))
+    }
+
+    /// Returns the frames for the client after the next one of Kubo, or after its last one.
+    async fn pass(&mut self, frame: Option<Frame<Bytes>>) -> Result<Vec<Frame<Bytes>>, IpfsError> {
+        let next = match frame.map(Frame::into_data) {
+            Some(Ok(data)) if data.is_empty() => return Ok(Vec::new()),
+            Some(Ok(mut data)) => {
+                self.received += data.len() as u64;
+                self.hash_up_to(self.received).await?;
+                let last = data.split_off(data.len() - 1);
+                let before = std::mem::replace(&mut self.held, last);
+                return Ok(vec![Frame::data(before), Frame::data(data)]);
+            }
+            end => end.and_then(Result::err),
+        };
+        let trailers = next.as_ref().and_then(Frame::trailers_ref);
+        let error = trailers.and_then(|trailers| trailers.get(STREAM_ERROR));
+        if error.is_none_or(|text| text.is_empty()) {
+            self.hash_up_to(u64::MAX).await?;
+        }
+        let last = Frame::data(std::mem::take(&mut self.held));
+        Ok([last].into_iter().chain(next).collect())
+    }
+
+    async fn hash_up_to(&mut self, bytes: u64) -> Result<(), IpfsError> {
+        while self.hashed < bytes {
+            let length = self.lengths.try_next().await?;
+            self.hashed = length.map_or(u64::MAX, |length| self.hashed + length as u64);
+        }
+        Ok(())
+    }
+}
