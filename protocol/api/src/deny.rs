@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     error::truncate_for_error,
     input::{clean_value, unquote},
-    link::ContentLink,
+    link::{ContentLink, path_with_blank_end},
     query::{escape_component, unescape},
     time::Time,
 };
@@ -130,11 +130,27 @@ pub struct DenyCheck {
     pub denied_by: Option<String>,
 }
 
+/// Cause of the refusal of a rule whose path ends with a blank.
+#[doc(hidden)]
+pub const BLANK_END: &str =
+    "the path ends with a blank; remove it, or write %20 if the name has it";
+
+/// Returns the path of a rule, also within quotes, if it ends with a blank.
+///
+/// A pasted rule with such a blank would deny nothing, and without it, a rule could deny the wrong file.
+#[doc(hidden)]
+#[must_use]
+pub fn typed_path_with_blank_end(rule: &str) -> Option<&str> {
+    path_with_blank_end(rule).or_else(|| path_with_blank_end(unquote(rule.trim())))
+}
+
 /// Line of a file in the compact denylist format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RuleLine<'a> {
     /// Rule with its escapes.
     pub rule: &'a str,
+    /// Rule with its quotes, and with the blanks that are not ASCII.
+    typed: &'a str,
     hints: &'a [u8],
 }
 
@@ -142,9 +158,9 @@ impl<'a> RuleLine<'a> {
     fn parse(line: &'a [u8]) -> Result<Self, String> {
         let end = line.iter().position(u8::is_ascii_whitespace);
         let (rule, hints) = line.split_at(end.unwrap_or(line.len()));
-        let rule = str::from_utf8(rule).map_err(|_| "the rule is not UTF-8")?;
-        let rule = unquote(rule.trim());
-        Ok(Self { rule, hints })
+        let typed = str::from_utf8(rule).map_err(|_| "the rule is not UTF-8")?;
+        let rule = unquote(typed.trim());
+        Ok(Self { rule, typed, hints })
     }
 
     /// Returns the text between the rule and its first hint or comment, with the leading space. The
@@ -160,6 +176,13 @@ impl<'a> RuleLine<'a> {
 
     /// Rejects a path with a space, because its first part would deny other content.
     fn unambiguous(self) -> Result<Self, String> {
+        let blanks = str::from_utf8(self.hints)
+            .ok()
+            .filter(|hints| hints.trim().is_empty());
+        let typed = [self.typed, blanks.unwrap_or_default()].concat();
+        if typed_path_with_blank_end(&typed).is_some() {
+            return Err(BLANK_END.to_owned());
+        }
         let mut names = self.rule.trim_start_matches(EXCEPTION_MARKS).split('/');
         names.find(|name| !["", "ipfs", "ipld", "ipns"].contains(name));
         match names.any(|name| !name.is_empty()) && !self.loose_text().is_empty() {
@@ -220,7 +243,7 @@ pub fn rule_lines(
 pub fn lenient_rule_lines(
     file: &[u8],
 ) -> Result<impl Iterator<Item = (u64, Result<RuleLine<'_>, String>)>, String> {
-    let lines = (1..).zip(lines(file).map(<[u8]>::trim_ascii));
+    let lines = (1..).zip(lines(file).map(<[u8]>::trim_ascii_start));
     let lines = lines.skip(header_lines(file)?);
     let rules = lines.filter(|(_, line)| line.first().is_some_and(|first| *first != b'#'));
     Ok(rules.map(|(number, line)| (number, RuleLine::parse(line))))
@@ -232,6 +255,21 @@ mod tests {
 
     fn first_line(file: &str) -> Result<RuleLine<'_>, String> {
         rule_lines(file.as_bytes()).unwrap().next().unwrap().1
+    }
+
+    #[test]
+    fn blank_after_a_name_is_refused() {
+        for file in ["bafkqaaa/x \r\n", "bafkqaaa/x\u{a0} # note"] {
+            assert_eq!(first_line(file), Err(BLANK_END.to_owned()));
+        }
+        for file in [
+            "bafkqaaa/x\r\n",
+            "bafkqaaa/x # note ",
+            "bafkqaaa \n",
+            "\"bafkqaaa/x\" ",
+        ] {
+            assert!(first_line(file).is_ok(), "{file}");
+        }
     }
 
     #[test]

@@ -224,6 +224,16 @@ const TESTS: &[(&str, &str, fn())] = &[
         KUBO,
         verify::hash_reads_of_proxy,
     ),
+    (
+        "waiting_pin_of_kubo_gives_way_to_a_collection",
+        KUBO,
+        uploads::collect_despite_waiting_pin,
+    ),
+    (
+        "proxy_names_a_corrupt_link_of_kubo",
+        KUBO,
+        verify::name_corrupt_links,
+    ),
     ("paths_through_kubo_are_hashed", KUBO, verify::hash_paths),
     (
         "kubo_that_hashes_no_reads_is_reported",

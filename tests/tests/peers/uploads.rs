@@ -76,6 +76,29 @@ pub(crate) fn complete_waiting_pin() {
     });
 }
 
+pub(crate) fn collect_despite_waiting_pin() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let (peer, file) = (&cluster.peers[0], cluster.peers[0].dir.join("file"));
+        std::fs::write(&file, random_bytes(400_000)).unwrap();
+        // Only a pin whose root is stored holds up a collection.
+        let cid = kubo.run(&["add", "-Q", "--pin=false", file.to_str().unwrap()]);
+        let leaves = kubo.run(&["refs", &cid]);
+        kubo.run(&["block", "rm", leaves.lines().next().unwrap()]);
+        assert_eq!(peer.ctl(&["pin", "add", "--no-status", &cid]).0, 0);
+        wait_until("Kubo searches", Duration::from_secs(30), || {
+            let wanted = kubo.run(&["bitswap", "wantlist"]);
+            std::future::ready((!wanted.is_empty()).then_some(()).ok_or("no wanted block"))
+        })
+        .await;
+        assert_eq!(peer.ctl(&["ipfs", "gc"]).0, 0);
+        peer.wait_for_ctl(&["status", &cid], "no progress for 10s")
+            .await;
+    });
+}
+
 pub(crate) fn collected_blocks_are_sent_again() {
     run_test(async {
         let kubo = KuboDaemon::offline();

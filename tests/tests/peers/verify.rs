@@ -252,3 +252,33 @@ pub(crate) fn hash_reads_of_proxy() {
         }
     });
 }
+
+/// Kubo searches for the target of a corrupt link without an end, and takes a corrupt name for a missing file.
+pub(crate) fn name_corrupt_links() {
+    run_test(async {
+        let (kubo, dir) = (KuboDaemon::offline(), tempfile::tempdir().unwrap());
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let files = dir.path().join("files");
+        let root = add_files(&kubo, &files, b"text");
+        let linked = kubo.run(&["add", "-Q", files.join("b/7").to_str().unwrap()]);
+        let linked: ipfs_cluster_protocol::id::Cid = linked.parse().unwrap();
+        let proxy = format!("--api=/ip4/127.0.0.1/tcp/{}", cluster.peers[0].proxy_port());
+        let (inner, small) = (format!("{root}/b/7"), format!("{root}/small"));
+        for (damaged, command, path) in [
+            (Some(linked.0.hash().digest()), "cat", &inner),
+            (None, "get", &root),
+            (Some(b"small\x18"), "cat", &small),
+        ] {
+            if let Some(bytes) = damaged {
+                flip_stored_bit(&kubo.repo().join("blocks"), bytes);
+            }
+            let mut read = kubo.command();
+            read.current_dir(&dir)
+                .args([&proxy, "--timeout=30s", command, path]);
+            let failed = read.output().unwrap();
+            let error = String::from_utf8_lossy(&failed.stderr);
+            assert!(error.contains("does not match its hash"), "{path}: {error}");
+        }
+    });
+}

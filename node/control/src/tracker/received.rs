@@ -37,7 +37,7 @@ impl ReceivedContent {
         self.repetitions.notify_waiters();
     }
 
-    /// Awaits a request to the node, and beside it the latest repetition, for which `request` gets `true`.
+    /// Awaits a request to the node, and also the latest repetition, for which `request` gets `true`.
     ///
     /// The first request stays, because it keeps a garbage collection of Kubo from the blocks.
     pub(super) async fn repeating<F: Future<Output = Result<(), IpfsError>>>(

@@ -4,9 +4,9 @@ use std::{fmt, sync::LazyLock};
 
 use ipfs_cluster_protocol::{
     api::{
-        deny::EXCEPTION_MARKS,
+        deny::{BLANK_END, EXCEPTION_MARKS, typed_path_with_blank_end},
         error::truncate_for_error,
-        input::{clean_value, unquote},
+        input::clean_value,
         link::{self, ContentLink, site_path, unescape_path},
         site::parse_host,
     },
@@ -163,13 +163,9 @@ impl Subject {
 
     /// Parses a path or a link as a gateway does: decodes the escapes, and ignores the query.
     pub fn parse_link(text: &str) -> Result<Self, String> {
-        // A pasted rule with such a blank would deny nothing, and without it, a rule could deny the wrong file.
-        let spellings = [text, unquote(text.trim())];
-        if let Some(path) = spellings.into_iter().find_map(link::path_with_blank_end) {
+        if let Some(path) = typed_path_with_blank_end(text) {
             let path = truncate_for_error(path);
-            return Err(format!(
-                "invalid rule {path:?}: it ends with a blank; remove it, or write %20 if the name has it"
-            ));
+            return Err(format!("invalid rule {path:?}: {BLANK_END}"));
         }
         let path = rule_path(clean_value(text));
         let parsed = path.and_then(|path| Self::parse(&path).or_else(|_| Self::parse_copy(&path)));

@@ -16,7 +16,7 @@ mod write_check;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -31,6 +31,7 @@ use ipfs_cluster_runtime::{
     env::{Addr, Env},
     http::client::HttpClient,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, de};
 use tokio::{sync::OnceCell, time::Instant};
 
@@ -47,6 +48,10 @@ pub use self::{blocks::CORRUPT_IN_KUBO, inventory::NetworkUse, rpc::RequestDurat
 
 /// Maximum length of a pin name in Kubo, in bytes.
 const IPFS_PIN_NAME_BYTES_MAX: usize = 255;
+
+/// Time without a new block after which a pin gives way to a later garbage collection. Kubo starts a collection only
+/// after its running pins, and lets all new ones wait for it.
+const PIN_BEFORE_GC_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeouts of the requests to Kubo.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,6 +90,8 @@ pub struct Kubo {
     reads_offline: bool,
     /// Held while the node searches its repository for corrupt blocks.
     discarding: Arc<tokio::sync::Mutex<()>>,
+    /// Start of the latest garbage collection, until Kubo responds to it.
+    gc_started_at: Arc<Mutex<Weak<Instant>>>,
     write_check: Arc<write_check::WriteCheck>,
     denylist: Denylist,
 }
@@ -233,6 +240,7 @@ impl Kubo {
             single_block_puts: Arc::default(),
             reads_offline: false,
             discarding: Arc::default(),
+            gc_started_at: Arc::default(),
             write_check: Arc::default(),
             denylist: Denylist::default(),
         }
@@ -294,14 +302,17 @@ impl Kubo {
             command = command.with_argument("name", truncated_name(&request.name));
         }
         // A node without progress (js-ipfs) responds when the pin is complete.
-        let deadline = Instant::now() + self.timeouts.pin;
+        let started_at = Instant::now();
+        let deadline = started_at + self.timeouts.pin;
         let response = match self.rpc.post(command, self.timeouts.pin).await {
             Err(_) if Instant::now() >= deadline => {
                 return Err(IpfsError::Stalled(self.timeouts.pin));
             }
             response => self.write_check.observe(response).map_err(pin_error)?,
         };
-        let pinned = self.wait_for_pin(response.lines(), progress).await;
+        let pinned = self
+            .wait_for_pin(response.lines(), started_at, progress)
+            .await;
         self.write_check.observe(pinned).map_err(pin_error)
     }
 
@@ -309,6 +320,7 @@ impl Kubo {
     async fn wait_for_pin(
         &self,
         mut lines: JsonLines,
+        started_at: Instant,
         progress: &mut (dyn FnMut(PinProgress) + Send),
     ) -> Result<(), IpfsError> {
         let mut seen = PinProgress::default();
@@ -316,6 +328,10 @@ impl Kubo {
         let mut last_progress = Instant::now();
         loop {
             let deadline = last_progress + self.timeouts.pin;
+            let limit = match self.gc_started_at.lock().upgrade() {
+                Some(gc) if *gc > started_at => self.timeouts.pin.min(PIN_BEFORE_GC_TIMEOUT),
+                _ => self.timeouts.pin,
+            };
             let line = match lines.next::<PinAddLine>(deadline).await {
                 Err(_) if Instant::now() >= deadline => {
                     return Err(IpfsError::Stalled(self.timeouts.pin));
@@ -330,8 +346,8 @@ impl Kubo {
                 seen = PinProgress { blocks, bytes };
                 last_progress = Instant::now();
                 progress(seen);
-            } else if last_progress.elapsed() >= self.timeouts.pin {
-                return Err(IpfsError::Stalled(self.timeouts.pin));
+            } else if !done && last_progress.elapsed() >= limit {
+                return Err(IpfsError::Stalled(limit));
             }
         }
         if done {
@@ -509,7 +525,9 @@ impl IpfsNode for Kubo {
     }
 
     async fn repo_gc(&self) -> Result<IpfsStream<GcEvent>, IpfsError> {
-        let deadline = Instant::now() + self.timeouts.gc;
+        let started_at = Arc::new(Instant::now());
+        *self.gc_started_at.lock() = Arc::downgrade(&started_at);
+        let deadline = *started_at + self.timeouts.gc;
         let command = Command::new("repo/gc").with_argument("stream-errors", true);
         let lines = self.rpc.post(command, self.timeouts.gc).await?.lines();
         let events = stream::try_unfold((lines, false), move |(mut lines, failed)| async move {

@@ -25,9 +25,10 @@ use serde::Serialize;
 
 use super::{
     Content,
+    cid_encoder::CidEncoder,
     files::{GO_DIRECTORY, go_permissions},
     parse_path,
-    request::{CidEncoder, IpfsRequest},
+    request::IpfsRequest,
 };
 use crate::{
     error::ApiError,

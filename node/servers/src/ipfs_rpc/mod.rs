@@ -7,6 +7,7 @@
 //! Without a login, the RPC must only be reachable from this machine.
 
 mod add;
+mod cid_encoder;
 pub(crate) mod commands;
 mod content;
 mod dag;
@@ -46,6 +47,7 @@ use warp::{
 
 pub(super) use self::{
     add::upload,
+    cid_encoder::CidEncoder,
     content::file as file_response,
     dag::{EncodedParts, encode_blocks, encode_nodes},
     files::stat_response,
@@ -54,10 +56,7 @@ pub(super) use self::{
     refusal::{discard_upload, read_to_end, unsupported_command},
     repeated::RepeatedRead,
     repo::{GcOutput, RepoStatOutput},
-    request::{
-        ARGUMENTS_BYTES_MAX, CidEncoder, Command, IpfsRequest, argument_lines, parse_flag,
-        parse_query,
-    },
+    request::{ARGUMENTS_BYTES_MAX, Command, IpfsRequest, argument_lines, parse_flag, parse_query},
 };
 use super::{
     error::ApiError,

@@ -18,11 +18,11 @@ use tokio::time::timeout;
 
 use super::{
     Run,
+    cid_encoder::base_by_name,
     content::with_stream_header,
     parse_path,
     request::{
-        Arguments, Command, CommandOption, IpfsRequest, base_by_name, client, enabled, flag,
-        number, text,
+        Arguments, Command, CommandOption, IpfsRequest, client, enabled, flag, number, text,
     },
 };
 use crate::{

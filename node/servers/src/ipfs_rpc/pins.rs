@@ -22,10 +22,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::{
-    parse_path,
-    request::{CidEncoder, IpfsRequest},
-};
+use super::{cid_encoder::CidEncoder, parse_path, request::IpfsRequest};
 use crate::{
     error::ApiError,
     response::{Response, chunked_output, encode_lines, kubo_lines, kubo_ok},

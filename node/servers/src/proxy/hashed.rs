@@ -1,6 +1,6 @@
 //! Hashes the blocks of the reads that Kubo answers, unless Kubo does so itself.
 //!
-//! The request and the response pass unchanged. Beside them, the peer repeats the read.
+//! The request and the response pass unchanged. In addition, the peer repeats the read.
 //!
 //! **Invariant:** a client gets no more bytes than the peer's own response has so far, and the last byte only after
 //! the end of that response. Clients such as `ipfs get` stop reading when their archive is complete.
@@ -8,7 +8,7 @@
 use std::{sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use http::{Method, Request, StatusCode, request::Parts};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
@@ -19,7 +19,7 @@ use ipfs_cluster_ipfs::{
 use ipfs_cluster_protocol::api::query::{Query, unescape};
 use ipfs_cluster_runtime::http::{Body, BoxError, client::HttpClient};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::node::{RESPONSE_TIMEOUT, forward_to_kubo};
 use crate::{
@@ -34,6 +34,10 @@ use crate::{
 const SETTING_TTL: Duration = Duration::from_secs(30);
 /// Maximum time until Kubo tells that.
 const SETTING_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time without a byte from Kubo after which the peer reads ahead. Kubo may search for the target of a corrupt link.
+const SILENCE_MAX: Duration = Duration::from_millis(500);
+/// Maximum time for finding out whether an error of Kubo comes from a corrupt block.
+const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads of one Kubo node.
 #[derive(Default)]
@@ -70,18 +74,23 @@ impl HashedReads {
         let (head, body) = request.into_parts();
         let (copy, body) = copy_body(&head, body).await?;
         let read = RepeatedRead::parse(row, &query, head.headers.clone(), copy).await;
-        let response = forward_to_kubo(client, Request::from_parts(head, body)).await;
-        match read.filter(|_| response.status() == StatusCode::OK) {
-            Some(read) => {
-                let limit = read.request.timeout().unwrap_or_default();
-                respond_within(
-                    limit,
-                    Gate::guard(response, read.hashed_lengths(kubo.clone())),
-                )
-                .await
-            }
-            None => Ok(response),
+        let response = forward_to_kubo(client, Request::from_parts(head, body));
+        let Some(read) = read else {
+            return Ok(response.await);
+        };
+        let limit = read.request.timeout().unwrap_or_default();
+        let mut own = OwnResponse {
+            lengths: read.hashed_lengths(kubo.clone()),
+            hashed: 0,
+            fault: None,
+        };
+        let response = own.watch(response).await?;
+        match response.status() {
+            StatusCode::OK => return respond_within(limit, Gate::guard(response, own)).await,
+            StatusCode::INTERNAL_SERVER_ERROR => own.explain_error().await?,
+            _ => {}
         }
+        Ok(response)
     }
 
     async fn is_done_by(&self, kubo: &Kubo) -> bool {
@@ -126,36 +135,84 @@ async fn copy_body(
     Ok((full.clone().boxed(), full.boxed()))
 }
 
+/// Progress of the repeated read.
+struct OwnResponse {
+    lengths: IpfsStream<usize>,
+    /// Bytes so far, or `u64::MAX` after the end.
+    hashed: u64,
+    fault: Option<IpfsError>,
+}
+
+impl OwnResponse {
+    /// Reads up to this length, or to the end. Cancel-safe.
+    async fn hash_up_to(&mut self, bytes: u64) -> Result<(), IpfsError> {
+        while self.hashed < bytes {
+            self.fault.clone().map_or(Ok(()), Err)?;
+            match self.lengths.next().await {
+                Some(Ok(length)) => self.hashed += length as u64,
+                Some(Err(fault)) => self.fault = Some(fault),
+                None => self.hashed = u64::MAX,
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads to the end. Fails only at a corrupt block.
+    async fn find_damage(&mut self) -> Result<(), IpfsError> {
+        match self.hash_up_to(u64::MAX).await {
+            Err(IpfsError::Unreachable(_)) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Awaits the next part of Kubo's response.
+    async fn watch<T>(&mut self, part: impl Future<Output = T>) -> Result<T, IpfsError> {
+        tokio::select! {
+            biased;
+            part = part => Ok(part),
+            Err(damage) = sleep(SILENCE_MAX).then(|()| self.find_damage()) => Err(damage),
+        }
+    }
+
+    /// Fails with the damage behind an error of Kubo, such as a corrupt name behind "no link named".
+    async fn explain_error(&mut self) -> Result<(), IpfsError> {
+        let found = timeout(EXPLANATION_TIMEOUT, self.find_damage());
+        found.await.unwrap_or(Ok(()))
+    }
+}
+
 /// Response of Kubo that follows the peer's own one.
 struct Gate {
     body: Body,
     received: u64,
     /// Last byte of those received.
     held: Bytes,
-    lengths: IpfsStream<usize>,
-    hashed: u64,
+    has_ended: bool,
+    own: OwnResponse,
 }
 
 impl Gate {
     /// Fails with a status if already the start has a fault, and otherwise with a trailer.
-    async fn guard(response: Response, lengths: IpfsStream<usize>) -> Result<Response, ApiError> {
+    async fn guard(response: Response, own: OwnResponse) -> Result<Response, ApiError> {
         let (head, body) = response.into_parts();
         let mut gate = Self {
             body,
             received: 0,
             held: Bytes::new(),
-            lengths,
-            hashed: 0,
+            has_ended: false,
+            own,
         };
-        gate.hash_up_to(1).await?;
+        gate.own.hash_up_to(1).await?;
         let frames = stream::try_unfold(Some(gate), async |gate| {
             let Some(mut gate) = gate else {
                 return Ok::<_, BoxError>(None);
             };
-            let frame = gate.body.frame().await.transpose()?;
-            let is_data = frame.as_ref().is_some_and(Frame::is_data);
-            Ok(Some(match gate.pass(frame).await {
-                Ok(frames) => (frames, is_data.then_some(gate)),
+            let passed = match gate.own.watch(gate.body.frame()).await {
+                Ok(frame) => gate.pass(frame.transpose()?).await,
+                Err(damage) => Err(damage),
+            };
+            Ok(Some(match passed {
+                Ok(frames) => (frames, (!gate.has_ended).then_some(gate)),
                 Err(error) => (vec![error_trailer(&error.to_string())], None),
             }))
         });
@@ -170,7 +227,7 @@ impl Gate {
             Some(Ok(data)) if data.is_empty() => return Ok(Vec::new()),
             Some(Ok(mut data)) => {
                 self.received += data.len() as u64;
-                self.hash_up_to(self.received).await?;
+                self.own.hash_up_to(self.received).await?;
                 let last = data.split_off(data.len() - 1);
                 let before = std::mem::replace(&mut self.held, last);
                 return Ok(vec![Frame::data(before), Frame::data(data)]);
@@ -179,18 +236,12 @@ impl Gate {
         };
         let trailers = next.as_ref().and_then(Frame::trailers_ref);
         let error = trailers.and_then(|trailers| trailers.get(STREAM_ERROR));
-        if error.is_none_or(|text| text.is_empty()) {
-            self.hash_up_to(u64::MAX).await?;
+        match error.is_none_or(|text| text.is_empty()) {
+            true => self.own.hash_up_to(u64::MAX).await?,
+            false => self.own.explain_error().await?,
         }
+        self.has_ended = true;
         let last = Frame::data(std::mem::take(&mut self.held));
         Ok([last].into_iter().chain(next).collect())
-    }
-
-    async fn hash_up_to(&mut self, bytes: u64) -> Result<(), IpfsError> {
-        while self.hashed < bytes {
-            let length = self.lengths.try_next().await?;
-            self.hashed = length.map_or(u64::MAX, |length| self.hashed + length as u64);
-        }
-        Ok(())
     }
 }
