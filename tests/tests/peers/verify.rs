@@ -268,15 +268,15 @@ pub(crate) fn name_corrupt_links() {
         for (damaged, command, path) in [
             (Some(linked.0.hash().digest()), "cat", &inner),
             (None, "get", &root),
+            (None, "--offline refs -r", &root),
             (Some(b"small\x18"), "cat", &small),
         ] {
             if let Some(bytes) = damaged {
                 flip_stored_bit(&kubo.repo().join("blocks"), bytes);
             }
             let mut read = kubo.command();
-            read.current_dir(&dir)
-                .args([&proxy, "--timeout=30s", command, path]);
-            let failed = read.output().unwrap();
+            read.current_dir(&dir).args([&proxy, "--timeout=30s"]);
+            let failed = read.args(command.split(' ')).arg(path).output().unwrap();
             let error = String::from_utf8_lossy(&failed.stderr);
             assert!(error.contains("does not match its hash"), "{path}: {error}");
         }

@@ -86,7 +86,7 @@ impl HashedReads {
         };
         let response = own.watch(response).await?;
         match response.status() {
-            StatusCode::OK => return respond_within(limit, Gate::guard(response, own)).await,
+            StatusCode::OK => return respond_within(limit, Gate::guard(response, own, row)).await,
             StatusCode::INTERNAL_SERVER_ERROR => own.explain_error().await?,
             _ => {}
         }
@@ -188,18 +188,21 @@ struct Gate {
     /// Last byte of those received.
     held: Bytes,
     has_ended: bool,
+    /// Whether the lines of the body can report errors, as those of `refs` do.
+    has_error_lines: bool,
     own: OwnResponse,
 }
 
 impl Gate {
     /// Fails with a status if already the start has a fault, and otherwise with a trailer.
-    async fn guard(response: Response, own: OwnResponse) -> Result<Response, ApiError> {
+    async fn guard(response: Response, own: OwnResponse, row: &Row) -> Result<Response, ApiError> {
         let (head, body) = response.into_parts();
         let mut gate = Self {
             body,
             received: 0,
             held: Bytes::new(),
             has_ended: false,
+            has_error_lines: row.name == "refs",
             own,
         };
         gate.own.hash_up_to(1).await?;
@@ -228,6 +231,12 @@ impl Gate {
             Some(Ok(mut data)) => {
                 self.received += data.len() as u64;
                 self.own.hash_up_to(self.received).await?;
+                let is_error =
+                    |part: &[u8]| part.starts_with(br#""Err":""#) && !part.ends_with(b"\"");
+                if self.has_error_lines && data.windows(8).any(is_error) {
+                    self.has_error_lines = false;
+                    self.own.explain_error().await?;
+                }
                 let last = data.split_off(data.len() - 1);
                 let before = std::mem::replace(&mut self.held, last);
                 return Ok(vec![Frame::data(before), Frame::data(data)]);
