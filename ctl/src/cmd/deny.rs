@@ -73,6 +73,9 @@ pub(crate) struct RuleArgs {
     from: Option<PathBuf>,
 }
 
+/// First word of the output of `deny ls`, which people also use as a file of rules.
+const RULE_HEADING: &str = "RULE";
+
 /// Rules by their notes.
 pub(super) type Rules = BTreeMap<String, Vec<String>>;
 
@@ -84,6 +87,9 @@ pub(super) fn read_rules(path: &Path, note: &str) -> Result<Rules, CommandError>
     let (file, mut rules) = (decode_file(&file), Rules::new());
     for (number, line) in rule_lines(&file).map_err(invalid)? {
         let line = line.map_err(|cause| invalid(format!("line {number}: {cause}")))?;
+        if number == 1 && line.rule == RULE_HEADING {
+            continue;
+        }
         // Older peers decode only links. Newer ones decode each rule, so it must keep its meaning.
         let is_plain = |rule: &String| {
             !rule.contains(['%', '?', '*']) && !rule.contains("://") && rule.trim() == rule
@@ -314,7 +320,8 @@ impl Text for DenyCheck {
 
 impl Text for DenylistInfo {
     fn text(&self) -> String {
-        let mut rules = Table::new(&["RULE", "ADDED", "NOTE"].map(|name| (name, Align::Left)));
+        let mut rules =
+            Table::new(&[RULE_HEADING, "ADDED", "NOTE"].map(|name| (name, Align::Left)));
         for rule in &self.rules {
             let added = format_time(rule.added_at.whole_seconds());
             rules.row([printable(&rule.rule), added, printable(&rule.note)]);

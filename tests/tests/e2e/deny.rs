@@ -103,6 +103,8 @@ fn paths_sites_and_names_can_be_denied() {
             ctl(peer, &["deny", "add", "--from", &file]),
             "rules changed: 3\n"
         );
+        fs::write(&file, ctl(peer, &["deny", "ls"])).unwrap();
+        assert!(ctl(peer, &["deny", "add", "--from", &file]).ends_with(": 0\n"));
         let pages = [
             ("example.test/", 200, "home"),
             ("example.test/a%20b/c", 410, "denied by"),
