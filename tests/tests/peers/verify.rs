@@ -151,6 +151,7 @@ pub(crate) fn report_unhashed_reads() {
         let cat = || nodes[1].command().args([&proxy, "cat", &cid]).output();
         let failed = cat().unwrap();
         assert!(!failed.status.success() && failed.stdout.is_empty());
+        assert!(String::from_utf8_lossy(&failed.stderr).contains("ipfs-cluster-ctl verify"));
         let (_, out, err) = peer.ctl(&["cat", &cid]);
         assert!((out + &err).contains("ipfs-cluster-ctl verify"), "{err}");
         assert_eq!(peer.ctl(&["verify", &cid]).0, 0);
@@ -182,6 +183,8 @@ async fn read_at_once(proxy: u16, file: &str, data: &[u8]) {
 pub(crate) fn hash_reads_of_proxy() {
     run_test(async {
         let (kubo, dir) = (KuboDaemon::offline(), tempfile::tempdir().unwrap());
+        // The setting has no effect before a restart.
+        kubo.run(&["config", "--json", "Datastore.HashOnRead", "true"]);
         let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
         let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
         let (data, files) = (random_bytes(1_000_000), dir.path().join("files"));

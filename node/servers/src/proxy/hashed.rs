@@ -1,6 +1,7 @@
-//! Hashes the blocks of the reads that Kubo answers, unless Kubo does so itself.
+//! Hashes the blocks of the reads that Kubo answers.
 //!
-//! The request and the response pass unchanged. In addition, the peer repeats the read.
+//! The request and the response pass unchanged. In addition, the peer repeats the read. It does so also with
+//! `Datastore.HashOnRead`, because Kubo shows that setting before the restart that applies it.
 //!
 //! **Invariant:** a client gets no more bytes than the peer's own response has so far, and the last byte only after
 //! the end of that response. Clients such as `ipfs get` stop reading when their archive is complete.
@@ -13,13 +14,12 @@ use http::{Method, Request, StatusCode, request::Parts};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use ipfs_cluster_ipfs::{
-    IpfsError, IpfsNode, IpfsStream,
+    IpfsError, IpfsStream,
     kubo::{Kubo, KuboTimeouts},
 };
 use ipfs_cluster_protocol::api::query::{Query, unescape};
 use ipfs_cluster_runtime::http::{Body, BoxError, client::HttpClient};
-use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::node::{RESPONSE_TIMEOUT, forward_to_kubo};
 use crate::{
@@ -30,10 +30,6 @@ use crate::{
     response::{Response, STREAM_ERROR, error_trailer},
 };
 
-/// Time for which the proxy remembers whether Kubo hashes its reads.
-const SETTING_TTL: Duration = Duration::from_secs(30);
-/// Maximum time until Kubo tells that.
-const SETTING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time without a byte from Kubo after which the peer reads ahead. Kubo may search for the target of a corrupt link.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 /// Maximum time for finding out whether an error of Kubo comes from a corrupt block.
@@ -44,8 +40,6 @@ const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct HashedReads {
     /// Has its own connections, because each response that waits for a repeated read occupies one.
     kubo: OnceLock<Kubo>,
-    /// Whether the node hashes its reads, with the time of its reply.
-    setting: Mutex<Option<(Instant, bool)>>,
 }
 
 impl HashedReads {
@@ -68,9 +62,6 @@ impl HashedReads {
                 timeouts,
             )
         });
-        if self.is_done_by(kubo).await {
-            return Ok(forward_to_kubo(client, request).await);
-        }
         let (head, body) = request.into_parts();
         let (copy, body) = copy_body(&head, body).await?;
         let read = RepeatedRead::parse(row, &query, head.headers.clone(), copy).await;
@@ -91,16 +82,6 @@ impl HashedReads {
             _ => {}
         }
         Ok(response)
-    }
-
-    async fn is_done_by(&self, kubo: &Kubo) -> bool {
-        let known = *self.setting.lock();
-        if let Some((_, hashes)) = known.filter(|(at, _)| at.elapsed() < SETTING_TTL) {
-            return hashes;
-        }
-        let hashes = timeout(SETTING_TIMEOUT, kubo.hashes_reads()).await == Ok(Ok(true));
-        *self.setting.lock() = Some((Instant::now(), hashes));
-        hashes
     }
 }
 
