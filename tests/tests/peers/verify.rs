@@ -282,6 +282,14 @@ pub(crate) fn name_corrupt_links() {
             let failed = read.args(command.split(' ')).arg(path).output().unwrap();
             let error = String::from_utf8_lossy(&failed.stderr);
             assert!(error.contains("does not match its hash"), "{path}: {error}");
+            if command.contains("refs") {
+                // Scripts ignore the trailer.
+                let refs = format!("/api/v0/refs?arg={root}&recursive=true&offline=true");
+                let response = http::request(cluster.peers[0].proxy_port(), "POST", &refs).await;
+                let body = String::from_utf8(response.unwrap().body).unwrap();
+                let last: serde_json::Value = body.lines().last().unwrap().parse().unwrap();
+                assert!(last["Err"].to_string().contains("does not match"), "{body}");
+            }
         }
     });
 }

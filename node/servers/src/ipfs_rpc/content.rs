@@ -108,9 +108,24 @@ impl LsLink {
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct RefOutput {
+pub(crate) struct RefOutput {
     r#ref: String,
     err: String,
+}
+
+impl RefOutput {
+    pub(crate) fn of_error(error: &IpfsError) -> Self {
+        Self {
+            r#ref: String::new(),
+            err: error.to_string(),
+        }
+    }
+
+    /// Returns whether a part of a JSON response has the start of an error.
+    pub(crate) fn has_error(json: &[u8]) -> bool {
+        let is_error = |part: &[u8]| part.starts_with(br#""Err":""#) && !part.ends_with(b"\"");
+        json.windows(8).any(is_error)
+    }
 }
 
 #[derive(Serialize)]
@@ -301,11 +316,13 @@ pub(super) async fn refs(content: Content, request: IpfsRequest) -> Result<Respo
         text.replace("<linkname>", &link.name)
     };
     let lines = dag_links(&source, roots, selection).map(move |link| {
-        let (r#ref, err) = match link {
-            Ok(link) => (text(&link), String::new()),
-            Err(e) => (String::new(), e.to_string()),
-        };
-        Ok::<_, IpfsError>(RefOutput { r#ref, err })
+        Ok::<_, IpfsError>(match link {
+            Ok(link) => RefOutput {
+                r#ref: text(&link),
+                err: String::new(),
+            },
+            Err(error) => RefOutput::of_error(&error),
+        })
     });
     Ok(kubo_lines(lines.boxed()))
 }

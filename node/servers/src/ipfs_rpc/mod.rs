@@ -48,7 +48,7 @@ use warp::{
 pub(super) use self::{
     add::upload,
     cid_encoder::CidEncoder,
-    content::file as file_response,
+    content::{RefOutput, file as file_response},
     dag::{EncodedParts, encode_blocks, encode_nodes},
     files::stat_response,
     names::DEFAULT_KEY,

@@ -10,14 +10,17 @@ use std::{sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use http::{Method, Request, StatusCode, request::Parts};
+use http::{Method, Request, StatusCode, header::CONTENT_TYPE, request::Parts};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use ipfs_cluster_ipfs::{
     IpfsError, IpfsStream,
     kubo::{Kubo, KuboTimeouts},
 };
-use ipfs_cluster_protocol::api::query::{Query, unescape};
+use ipfs_cluster_protocol::api::{
+    json,
+    query::{Query, unescape},
+};
 use ipfs_cluster_runtime::http::{Body, BoxError, client::HttpClient};
 use tokio::time::{sleep, timeout};
 
@@ -26,8 +29,8 @@ use crate::{
     error::ApiError,
     filters::RequestBody,
     ipfs_commands::{Row, as_in_kubo},
-    ipfs_rpc::{ARGUMENTS_BYTES_MAX, RepeatedRead, respond_within},
-    response::{Response, STREAM_ERROR, error_trailer},
+    ipfs_rpc::{ARGUMENTS_BYTES_MAX, RefOutput, RepeatedRead, respond_within},
+    response::{JSON, Response, STREAM_ERROR, error_trailer},
 };
 
 /// Time without a byte from Kubo after which the peer reads ahead. Kubo may search for the target of a corrupt link.
@@ -169,8 +172,8 @@ struct Gate {
     /// Last byte of those received.
     held: Bytes,
     has_ended: bool,
-    /// Whether the lines of the body can report errors, as those of `refs` do.
-    has_error_lines: bool,
+    /// Whether the body consists of [`RefOutput`], whose readers expect an error in a line.
+    has_ref_lines: bool,
     own: OwnResponse,
 }
 
@@ -183,7 +186,7 @@ impl Gate {
             received: 0,
             held: Bytes::new(),
             has_ended: false,
-            has_error_lines: row.name == "refs",
+            has_ref_lines: row.name == "refs" && head.headers.get(CONTENT_TYPE) == Some(&JSON),
             own,
         };
         gate.own.hash_up_to(1).await?;
@@ -197,12 +200,22 @@ impl Gate {
             };
             Ok(Some(match passed {
                 Ok(frames) => (frames, (!gate.has_ended).then_some(gate)),
-                Err(error) => (vec![error_trailer(&error.to_string())], None),
+                Err(error) => (gate.fail(&error), None),
             }))
         });
         let frames = frames.map_ok(|frames| stream::iter(frames).map(Ok));
         let body = StreamBody::new(frames.try_flatten()).boxed_unsync();
         Ok(Response::from_parts(head, body))
+    }
+
+    /// Returns the last frames for the client after a fault. A line that is cut off stays so, and is invalid JSON.
+    fn fail(&self, error: &IpfsError) -> Vec<Frame<Bytes>> {
+        let is_between_lines = self.has_ref_lines && b"\n".starts_with(&self.held);
+        let line = is_between_lines.then(|| json::to_line(&RefOutput::of_error(error)));
+        let line = line.and_then(Result::ok);
+        let rest = line.map(|line| Frame::data([&self.held[..], &line[..]].concat().into()));
+        let trailer = error_trailer(&error.to_string());
+        rest.into_iter().chain([trailer]).collect()
     }
 
     /// Returns the frames for the client after the next one of Kubo, or after its last one.
@@ -212,10 +225,7 @@ impl Gate {
             Some(Ok(mut data)) => {
                 self.received += data.len() as u64;
                 self.own.hash_up_to(self.received).await?;
-                let is_error =
-                    |part: &[u8]| part.starts_with(br#""Err":""#) && !part.ends_with(b"\"");
-                if self.has_error_lines && data.windows(8).any(is_error) {
-                    self.has_error_lines = false;
+                if self.has_ref_lines && RefOutput::has_error(&data) {
                     self.own.explain_error().await?;
                 }
                 let last = data.split_off(data.len() - 1);
