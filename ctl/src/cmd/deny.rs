@@ -73,7 +73,7 @@ pub(crate) struct RuleArgs {
     from: Option<PathBuf>,
 }
 
-/// First word of the output of `deny ls`, which people also use as a file of rules.
+/// First word of the output of `deny ls`, which people mistake for a file of rules.
 const RULE_HEADING: &str = "RULE";
 
 /// Rules by their notes.
@@ -88,7 +88,9 @@ pub(super) fn read_rules(path: &Path, note: &str) -> Result<Rules, CommandError>
     for (number, line) in rule_lines(&file).map_err(invalid)? {
         let line = line.map_err(|cause| invalid(format!("line {number}: {cause}")))?;
         if number == 1 && line.rule == RULE_HEADING {
-            continue;
+            return Err(invalid(
+                "this is the table of `deny ls`; write the rules with their notes to a file: `ipfs-cluster-ctl backup --deny rules.deny pins.ndjson`".to_owned(),
+            ));
         }
         // Older peers decode only links. Newer ones decode each rule, so it must keep its meaning.
         let is_plain = |rule: &String| {

@@ -104,7 +104,7 @@ fn paths_sites_and_names_can_be_denied() {
             "rules changed: 3\n"
         );
         fs::write(&file, ctl(peer, &["deny", "ls"])).unwrap();
-        assert!(ctl(peer, &["deny", "add", "--from", &file]).ends_with(": 0\n"));
+        assert_refused(peer, &["deny", "add", "--from", &file], "backup --deny");
         let pages = [
             ("example.test/", 200, "home"),
             ("example.test/a%20b/c", 410, "denied by"),
