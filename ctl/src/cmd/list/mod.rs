@@ -307,10 +307,10 @@ fn parse_line(text: &str, has_types: bool) -> Vec<Result<Entry, InvalidLine>> {
         let rest = rest.trim_start_matches([' ', '\t', ',', ';']).trim_end();
         return vec![match rest.split(is_separator).any(is_link) {
             true => Err(InvalidLine::new(
-                path,
+                &path,
                 "the line has several CIDs; write one CID per line",
             )),
-            false => parse_named(path, rest, has_types),
+            false => parse_named(&path, rest, has_types),
         }];
     }
     let words = text.split(is_separator).filter(|word| !word.is_empty());
@@ -330,20 +330,31 @@ fn parse_line(text: &str, has_types: bool) -> Vec<Result<Entry, InvalidLine>> {
     vec![parse_named(cid, rest, has_types)]
 }
 
-/// Returns a path with spaces that has quotes around it or a tab after it, and the rest of its line.
-fn split_delimited_path(text: &str) -> Option<(&str, &str)> {
+/// Returns a path with spaces or quotes that has quotes around it or a tab after it, and the rest of its line.
+fn split_delimited_path(text: &str) -> Option<(String, &str)> {
     let quoted = text.trim_start_matches(['[', ' ']).strip_prefix('"');
-    let quoted = quoted.and_then(|rest| rest.split_once('"'));
-    let (path, rest) = quoted.or_else(|| text.split_once('\t'))?;
-    let is_path = path.contains(' ') && matches!(path.parse(), Ok(ContentLink::Path(_)));
-    is_path.then_some((
-        path,
-        if rest.chars().all(is_separator) {
-            ""
-        } else {
-            rest
-        },
-    ))
+    let before_tab = || {
+        text.split_once('\t')
+            .map(|(path, rest)| (path.to_owned(), rest))
+    };
+    let (path, rest) = quoted.and_then(split_at_quote).or_else(before_tab)?;
+    let is_path = path.contains([' ', '"']) && matches!(path.parse(), Ok(ContentLink::Path(_)));
+    let is_last = rest.chars().all(is_separator);
+    is_path.then_some((path, if is_last { "" } else { rest }))
+}
+
+/// Splits at the quote that ends a field. As in CSV, two quotes stand for one.
+fn split_at_quote(mut text: &str) -> Option<(String, &str)> {
+    let mut field = String::new();
+    loop {
+        let (part, rest) = text.split_once('"')?;
+        field.push_str(part);
+        let Some(more) = rest.strip_prefix('"') else {
+            return Some((field, rest));
+        };
+        field.push('"');
+        text = more;
+    }
 }
 
 fn parse_named(cid: &str, rest: &str, has_types: bool) -> Result<Entry, InvalidLine> {

@@ -654,6 +654,10 @@ mod tests {
             ),
             (format!("{A}/x y \ta\n"), format!("1 {A}/x y  name=\"a\"")),
             (format!("cid\n\"{A}/x y \"\n"), format!("2 {A}/x y ")),
+            (
+                format!("cid\n\"{A}/x \"\"y\"\" z\"\n"),
+                format!("2 {A}/x \"y\" z"),
+            ),
             (format!("{A}/x \t\r\n"), format!("1 {A}/x ")),
             (format!("[\"{A}/x y\"]\n"), format!("1 {A}/x y")),
             (format!("\t{A}/x y\t\n"), format!("1 {A}/x y")),
