@@ -210,10 +210,11 @@ impl Gate {
 
     /// Returns the last frames for the client after a fault. A line that is cut off stays so, and is invalid JSON.
     fn fail(&self, error: &IpfsError) -> Vec<Frame<Bytes>> {
-        let is_between_lines = self.has_ref_lines && b"\n".starts_with(&self.held);
-        let line = is_between_lines.then(|| json::to_line(&RefOutput::of_error(error)));
-        let line = line.and_then(Result::ok);
-        let rest = line.map(|line| Frame::data([&self.held[..], &line[..]].concat().into()));
+        let mut rest = self.held.to_vec();
+        if b"\n".starts_with(&rest) {
+            rest.extend(json::to_line(&RefOutput::of_error(error)).unwrap_or_default());
+        }
+        let rest = self.has_ref_lines.then(|| Frame::data(rest.into()));
         let trailer = error_trailer(&error.to_string());
         rest.into_iter().chain([trailer]).collect()
     }
