@@ -208,13 +208,11 @@ impl Gate {
         Ok(Response::from_parts(head, body))
     }
 
-    /// Returns the last frames for the client after a fault. A line that is cut off stays so, and is invalid JSON.
+    /// Returns the last frames for the client after a fault.
     fn fail(&self, error: &IpfsError) -> Vec<Frame<Bytes>> {
-        let mut rest = self.held.to_vec();
-        if b"\n".starts_with(&rest) {
-            rest.extend(json::to_line(&RefOutput::of_error(error)).unwrap_or_default());
-        }
-        let rest = self.has_ref_lines.then(|| Frame::data(rest.into()));
+        let rest = self
+            .has_ref_lines
+            .then(|| Frame::data(end_of_refs(&self.held, error)));
         let trailer = error_trailer(&error.to_string());
         rest.into_iter().chain([trailer]).collect()
     }
@@ -244,5 +242,27 @@ impl Gate {
         self.has_ended = true;
         let last = Frame::data(std::mem::take(&mut self.held));
         Ok([last].into_iter().chain(next).collect())
+    }
+}
+
+/// Ends the line of the `held` byte, and adds one with the error.
+fn end_of_refs(held: &[u8], error: &IpfsError) -> Bytes {
+    let mut end = held.to_vec();
+    end.extend(held.last().filter(|byte| **byte != b'\n').map(|_| b'\n'));
+    end.extend(json::to_line(&RefOutput::of_error(error)).unwrap_or_default());
+    end.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_of_refs_has_its_own_line() {
+        let error = IpfsError::Rejected("damage".to_owned());
+        for (held, start) in [("", ""), ("\n", "\n"), ("{", "{\n"), ("}", "}\n")] {
+            let expected = format!("{start}{{\"Ref\":\"\",\"Err\":\"{error}\"}}\n");
+            assert_eq!(end_of_refs(held.as_bytes(), &error), expected);
+        }
     }
 }
