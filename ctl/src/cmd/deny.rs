@@ -89,7 +89,7 @@ pub(super) fn read_rules(path: &Path, note: &str) -> Result<Rules, CommandError>
         let line = line.map_err(|cause| invalid(format!("line {number}: {cause}")))?;
         if number == 1 && line.rule == RULE_HEADING {
             return Err(invalid(
-                "this is the table of `deny ls`; write a file of rules with `ipfs-cluster-ctl backup --deny FILE NEW-BACKUP`".to_owned(),
+                "this is the table of `deny ls`; write a file of rules with `ipfs-cluster-ctl backup --deny FILE PATH`, which also writes a backup to PATH".to_owned(),
             ));
         }
         // Older peers decode only links. Newer ones decode each rule, so it must keep its meaning.
