@@ -6,6 +6,7 @@
 //!
 //! **Invariant:** each row, column and CID is part of an entry, of an error, or of [`Unread`].
 
+mod array;
 mod date;
 mod export;
 mod objects;
@@ -125,8 +126,10 @@ pub(super) fn read_list(
         let text = "this is a CAR archive; name its file in `import`, or use `add --format car`";
         return Err(io::Error::other(text).into());
     }
-    let is_links = |line: &Vec<u8>| starts_array(line) && links_in_array(line).is_some();
-    let table = match selection.columns.is_none() && start.last().is_some_and(is_links) {
+    let is_array = start.last().is_some_and(|line| {
+        line.trim_ascii_start().starts_with(b"[") && array::entries(line).is_some()
+    });
+    let table = match selection.columns.is_none() && is_array {
         true => None,
         false => table::find(&start, selection)?,
     };
@@ -200,7 +203,7 @@ fn read_lines(
     let first = first.unwrap_or_default();
     let second_word = first.split_whitespace().nth(1).unwrap_or_default();
     let has_types = KUBO_TYPES.contains(&second_word);
-    let is_array = starts_array(first.as_bytes());
+    let is_array = first.trim_start().starts_with('[');
     let mut objects = ObjectReader::default();
     let (mut number, mut line) = (0, Vec::new());
     while let Some(is_complete) = read_line(&mut file, &mut line)? {
@@ -226,9 +229,8 @@ fn read_lines(
             // The heading of a list with one column.
             let is_heading = number < start.len() as u64
                 && std::str::from_utf8(rest).is_ok_and(table::is_cid_heading);
-            if let Some(links) = is_array.then(|| links_in_array(rest)).flatten() {
-                let mut entries = links.into_iter().map(|link| Entry::named(link, ""));
-                entries.try_for_each(|entry| sink(number, Ok(entry)))?;
+            if let Some(mut entries) = is_array.then(|| array::entries(rest)).flatten() {
+                entries.try_for_each(|entry| sink(number, entry))?;
             } else if !is_heading {
                 read_text(number, rest, has_types, is_row, sink)?;
             }
@@ -236,18 +238,6 @@ fn read_lines(
     }
     objects.finish(sink)?;
     Ok(())
-}
-
-fn starts_array(line: &[u8]) -> bool {
-    line.trim_ascii_start().starts_with(b"[")
-}
-
-/// Returns the strings of a line in a JSON array, if all are links.
-fn links_in_array(line: &[u8]) -> Option<Vec<ContentLink>> {
-    let is_between = |c: char| c.is_whitespace() || "[],".contains(c);
-    let strings = str::from_utf8(line).ok()?.trim_matches(is_between);
-    let strings: Vec<String> = serde_json::from_str(&format!("[{strings}]")).ok()?;
-    strings.iter().map(|text| text.parse().ok()).collect()
 }
 
 /// Removes the blanks at the end of a line, but not the tab after a path with spaces.
@@ -345,10 +335,11 @@ fn parse_line(text: &str, has_types: bool) -> Vec<Result<Entry, InvalidLine>> {
         Some((cid, rest)) => (cid, rest.trim()),
         None => (text, ""),
     };
-    let is_open = |quote: &char| cid.trim_start_matches('[').rfind(*quote) == Some(0);
-    let is_open = ['"', '\''].iter().any(is_open);
+    let word = cid.trim_matches(['[', ']', ',', ';']);
+    let is_open = |quote: &char| word.starts_with(*quote) && !word.ends_with(*quote);
+    let is_path = |cid: &str| cid.ends_with('/') || matches!(cid.parse(), Ok(ContentLink::Path(_)));
     let cid = cid.trim_matches(is_separator);
-    if is_open && matches!(cid.parse(), Ok(ContentLink::Path(_))) {
+    if ['"', '\''].iter().any(is_open) && is_path(cid) {
         let cause = "the end of the path is unclear; put the path alone in double quotes";
         return vec![Err(InvalidLine::new(cid, cause))];
     }
@@ -473,21 +464,12 @@ mod tests {
     }
 
     #[test]
-    fn paths_in_an_array_have_the_escapes_of_json() {
-        let strings = [format!(r#""{A}/x 5\"""#), format!(r#""{B}\/\u00e9""#)];
-        let paths = [format!("{A}/x 5\""), format!("{B}/\u{e9}")];
-        let in_line = read(&format!("[{}]", strings.join(",")));
-        assert_eq!(in_line, paths.clone().map(|path| format!("1 {path}")));
-        let in_lines = read(&format!("[\n  {}\n]\n", strings.join(",\n  ")));
-        assert_eq!(
-            in_lines,
-            [format!("2 {}", paths[0]), format!("3 {}", paths[1])]
-        );
-    }
-
-    #[test]
     fn path_without_a_clear_end_is_refused() {
-        for line in [format!("\"{A}/x y"), format!("'{A}/x y'")] {
+        for line in [
+            format!("\"{A}/x y"),
+            format!("'{A}/x's y'"),
+            format!("'{A}/ x'"),
+        ] {
             assert!(read(&line)[0].contains("double quotes"), "{line}");
         }
         assert_eq!(read(&format!("'{A}/x' y")), [format!("1 {A}/x name=\"y\"")]);

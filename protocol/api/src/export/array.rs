@@ -8,16 +8,22 @@ const START_BYTES: u64 = 4096;
 /// Returns whether a text starts with an array of objects. The text can be cut off.
 #[must_use]
 pub fn is_array(start: &[u8]) -> bool {
-    let inner = start.trim_ascii_start().strip_prefix(b"[");
-    inner.is_some_and(|inner| matches!(inner.trim_ascii_start(), [] | [b'{' | b']', ..]))
+    matches!(elements(start), Some([] | [b'{' | b']', ..]))
+}
+
+/// Returns the text from the first element of an array.
+fn elements(start: &[u8]) -> Option<&[u8]> {
+    let inner = start.trim_ascii_start().strip_prefix(b"[")?;
+    Some(inner.trim_ascii_start())
 }
 
 /// Replaces the brackets and commas of an array of objects by white space. Other files stay the same.
-/// Reading fails at the end of an array without its closing bracket.
+/// Reading fails at the end of an array of objects or strings without its closing bracket.
 pub fn without_array<R: Read>(file: R) -> impl Read + use<R> {
     ArrayReader {
         file: io::Cursor::new(Vec::new()).chain(file),
         is_array: None,
+        has_strings: false,
         scanner: Scanner::default(),
     }
 }
@@ -27,6 +33,8 @@ struct ArrayReader<R> {
     file: io::Chain<io::Cursor<Vec<u8>>, R>,
     /// `None` before the first read.
     is_array: Option<bool>,
+    /// Whether the array starts with a string, and so passes unchanged.
+    has_strings: bool,
     scanner: Scanner,
 }
 
@@ -35,7 +43,8 @@ impl<R: Read> Read for ArrayReader<R> {
         if self.is_array.is_none() {
             let (start, rest) = self.file.get_mut();
             rest.take(START_BYTES).read_to_end(start.get_mut())?;
-            self.is_array = Some(is_array(start.get_ref()));
+            self.has_strings = matches!(elements(start.get_ref()), Some([b'"', ..]));
+            self.is_array = Some(self.has_strings || is_array(start.get_ref()));
         }
         let read = self.file.read(buffer)?;
         if self.is_array == Some(true) {
@@ -44,7 +53,10 @@ impl<R: Read> Read for ArrayReader<R> {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, cause));
             }
             for byte in buffer.iter_mut().take(read) {
-                *byte = self.scanner.convert(*byte);
+                let converted = self.scanner.convert(*byte);
+                if !self.has_strings {
+                    *byte = converted;
+                }
             }
         }
         Ok(read)
