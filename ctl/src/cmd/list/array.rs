@@ -1,15 +1,18 @@
 //! Reads a JSON array of links, such as the output of `jq`.
 
-use ipfs_cluster_protocol::api::error::truncate_for_error;
+use std::io;
+
+use ipfs_cluster_protocol::api::{error::truncate_for_error, input::printable};
 use serde_json::Value;
 
-use super::{Entry, InvalidLine};
+use super::{Entry, InvalidLine, ListError};
 
 /// Returns an entry or an error for each element on a line, or `None` if the line is not JSON.
 pub(super) fn entries(line: &[u8]) -> Option<impl Iterator<Item = Result<Entry, InvalidLine>>> {
     let is_between = |c: char| c.is_whitespace() || "[],".contains(c);
     let elements = str::from_utf8(line).ok()?.trim_matches(is_between);
     let mut elements: Vec<Value> = serde_json::from_str(&format!("[{elements}]")).ok()?;
+    elements.retain(|element| element.as_str().is_none_or(|text| !text.trim().is_empty()));
     elements.dedup();
     Some(elements.into_iter().map(|element| {
         let text = element
@@ -22,9 +25,21 @@ pub(super) fn entries(line: &[u8]) -> Option<impl Iterator<Item = Result<Entry, 
     }))
 }
 
+/// Returns the error of a whole list of unpins. The element may be a name, and its CID alone would end all names.
+pub(super) fn refusal(number: u64, element: &InvalidLine) -> ListError {
+    let text = format!(
+        "line {number}: {:?} in the array is no CID or link; write names in objects with the keys cid and name",
+        printable(&element.cid)
+    );
+    io::Error::other(text).into()
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{A, B, read_with};
+    use super::super::{
+        ColumnSelection, read_list,
+        tests::{A, B, read_with},
+    };
 
     fn read(file: &str) -> Vec<String> {
         read_with(file.as_bytes(), None).unwrap()
@@ -51,6 +66,23 @@ mod tests {
             [&format!("1 {A}/x y"), &format!("1 {B}")]
         );
         assert!(found[1].contains("error bad") && found[3].contains("error null"));
+    }
+
+    #[test]
+    fn array_with_a_name_unpins_nothing() {
+        let selection = ColumnSelection {
+            columns: None,
+            needs_names: false,
+            is_export: false,
+        };
+        for (file, is_read) in [
+            (format!(r#"["{A}","a"]"#), false),
+            (format!("[\n\"{A}\",\n\"a\"\n]"), false),
+            (format!(r#"["{A}", "{B}", ""]"#), true),
+        ] {
+            let read = read_list(file.as_bytes(), selection, &mut |_, _| Ok(()));
+            assert_eq!(read.is_ok(), is_read, "{file}");
+        }
     }
 
     #[test]

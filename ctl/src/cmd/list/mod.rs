@@ -229,8 +229,13 @@ fn read_lines(
             // The heading of a list with one column.
             let is_heading = number < start.len() as u64
                 && std::str::from_utf8(rest).is_ok_and(table::is_cid_heading);
-            if let Some(mut entries) = is_array.then(|| array::entries(rest)).flatten() {
-                entries.try_for_each(|entry| sink(number, entry))?;
+            if let Some(entries) = is_array.then(|| array::entries(rest)).flatten() {
+                for entry in entries {
+                    match entry {
+                        Err(other) if !needs_names => return Err(array::refusal(number, &other)),
+                        entry => sink(number, entry)?,
+                    }
+                }
             } else if !is_heading {
                 read_text(number, rest, has_types, is_row, sink)?;
             }
