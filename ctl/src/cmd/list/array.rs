@@ -2,17 +2,21 @@
 
 use std::io;
 
-use ipfs_cluster_protocol::api::{error::truncate_for_error, input::printable};
+use ipfs_cluster_protocol::api::error::truncate_for_error;
 use serde_json::Value;
 
-use super::{Entry, InvalidLine, ListError};
+use super::{Entry, InvalidLine};
 
 /// Returns an entry or an error for each element on a line, or `None` if the line is not JSON.
-pub(super) fn entries(line: &[u8]) -> Option<impl Iterator<Item = Result<Entry, InvalidLine>>> {
+pub(super) fn entries(
+    line: &[u8],
+    skips_empty: bool,
+) -> Option<impl Iterator<Item = Result<Entry, InvalidLine>>> {
     let is_between = |c: char| c.is_whitespace() || "[],".contains(c);
-    let elements = str::from_utf8(line).ok()?.trim_matches(is_between);
-    let mut elements: Vec<Value> = serde_json::from_str(&format!("[{elements}]")).ok()?;
-    elements.retain(|element| element.as_str().is_none_or(|text| !text.trim().is_empty()));
+    let line = str::from_utf8(line).ok()?;
+    let part = || serde_json::from_str(&format!("[{}]", line.trim_matches(is_between)));
+    let mut elements = flatten(serde_json::from_str(line).or_else(|_| part()).ok()?);
+    elements.retain(|element| !skips_empty || element != "");
     elements.dedup();
     Some(elements.into_iter().map(|element| {
         let text = element
@@ -25,13 +29,40 @@ pub(super) fn entries(line: &[u8]) -> Option<impl Iterator<Item = Result<Entry, 
     }))
 }
 
-/// Returns the error of a whole list of unpins. The element may be a name, and its CID alone would end all names.
-pub(super) fn refusal(number: u64, element: &InvalidLine) -> ListError {
-    let text = format!(
-        "line {number}: {:?} in the array is no CID or link; write names in objects with the keys cid and name",
-        printable(&element.cid)
-    );
-    io::Error::other(text).into()
+/// Returns the elements of nested arrays, whose depth the parser limits.
+fn flatten(value: Value) -> Vec<Value> {
+    match value {
+        Value::Array(elements) => elements.into_iter().flat_map(flatten).collect(),
+        element => vec![element],
+    }
+}
+
+/// Kinds of the entries of an array. Beside a link, anything else may be its name, and the link alone would unpin all
+/// names.
+#[derive(Default)]
+pub(super) struct Kinds {
+    has_link: bool,
+    /// First line with more than links.
+    other: Option<u64>,
+}
+
+impl Kinds {
+    pub(super) fn add(&mut self, number: u64, entry: &Result<Entry, InvalidLine>) {
+        self.has_link |= matches!(entry, Ok(Entry::Link(..)));
+        if !matches!(entry, Ok(Entry::Link(_, keys)) if keys.is_empty()) {
+            self.other.get_or_insert(number);
+        }
+    }
+
+    /// Fails if the array has links and something else.
+    pub(super) fn check(self) -> io::Result<()> {
+        match self.other.filter(|_| self.has_link) {
+            Some(number) => Err(io::Error::other(format!(
+                "line {number}: an element of the array is no valid CID or link; correct it, or write each pin as an object with the keys cid and name"
+            ))),
+            None => Ok(()),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -60,7 +91,7 @@ mod tests {
 
     #[test]
     fn other_elements_are_errors() {
-        let found = read(&format!(r#"["{A}/x y","bad","{B}",null]"#));
+        let found = read(&format!(r#"[["{A}/x y", "bad"], ["{B}", "", null]]"#));
         assert_eq!(
             [&found[0], &found[2]],
             [&format!("1 {A}/x y"), &format!("1 {B}")]
@@ -77,8 +108,12 @@ mod tests {
         };
         for (file, is_read) in [
             (format!(r#"["{A}","a"]"#), false),
-            (format!("[\n\"{A}\",\n\"a\"\n]"), false),
-            (format!(r#"["{A}", "{B}", ""]"#), true),
+            (format!(r#"["{A}",""]"#), false),
+            (format!(r#"[["{A}", "a"], ["{B}", "b"]]"#), false),
+            (format!("[\n'{A}',\n'a'\n]"), false),
+            (format!("[\n\"{A}\",\n{{\"name\":\"a\"}}\n]"), false),
+            (format!("# pins\n[{{\"cid\":\"{A}\"}}]"), true),
+            (format!(r#"["{A}", "{B}"]"#), true),
         ] {
             let read = read_list(file.as_bytes(), selection, &mut |_, _| Ok(()));
             assert_eq!(read.is_ok(), is_read, "{file}");

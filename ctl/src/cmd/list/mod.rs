@@ -126,10 +126,10 @@ pub(super) fn read_list(
         let text = "this is a CAR archive; name its file in `import`, or use `add --format car`";
         return Err(io::Error::other(text).into());
     }
-    let is_array = start.last().is_some_and(|line| {
-        line.trim_ascii_start().starts_with(b"[") && array::entries(line).is_some()
-    });
-    let table = match selection.columns.is_none() && is_array {
+    let first = start.last().map_or(&[][..], |line| line.trim_ascii_start());
+    let is_array = first.starts_with(b"[");
+    let is_json = is_array && array::entries(first, false).is_some();
+    let table = match selection.columns.is_none() && is_json {
         true => None,
         false => table::find(&start, selection)?,
     };
@@ -137,17 +137,17 @@ pub(super) fn read_list(
     if let Some(table) = table {
         return table.read(file, sink);
     }
-    let mut unread = Unread::default();
-    read_lines(file, &start, selection.needs_names, &mut |number, entry| {
+    let (mut unread, mut kinds) = (Unread::default(), array::Kinds::default());
+    let needs_names = selection.needs_names;
+    read_lines(file, &start, is_array, needs_names, &mut |number, entry| {
+        kinds.add(number, &entry);
         let entry = match entry {
             Ok(Entry::Object(json)) if selection.is_export => {
                 let row = serde_json::from_slice(&json).ok();
                 let pin = row.and_then(|row| row::read_row(&row, &mut unread));
                 pin.unwrap_or(Ok(Entry::Object(json)))
             }
-            Ok(Entry::Object(json)) if selection.needs_names => {
-                options::respell(json).map(Entry::Object)
-            }
+            Ok(Entry::Object(json)) if needs_names => options::respell(json).map(Entry::Object),
             entry => {
                 unread.add_entry(&entry);
                 unread.add_name(&entry);
@@ -156,6 +156,9 @@ pub(super) fn read_list(
         };
         sink(number, entry)
     })?;
+    if is_array && !needs_names {
+        kinds.check()?;
+    }
     Ok(unread)
 }
 
@@ -196,6 +199,7 @@ fn is_link(text: &str) -> bool {
 fn read_lines(
     mut file: impl BufRead,
     start: &[Vec<u8>],
+    is_array: bool,
     needs_names: bool,
     sink: Sink<'_>,
 ) -> Result<(), ListError> {
@@ -203,7 +207,6 @@ fn read_lines(
     let first = first.unwrap_or_default();
     let second_word = first.split_whitespace().nth(1).unwrap_or_default();
     let has_types = KUBO_TYPES.contains(&second_word);
-    let is_array = first.trim_start().starts_with('[');
     let mut objects = ObjectReader::default();
     let (mut number, mut line) = (0, Vec::new());
     while let Some(is_complete) = read_line(&mut file, &mut line)? {
@@ -229,13 +232,11 @@ fn read_lines(
             // The heading of a list with one column.
             let is_heading = number < start.len() as u64
                 && std::str::from_utf8(rest).is_ok_and(table::is_cid_heading);
-            if let Some(entries) = is_array.then(|| array::entries(rest)).flatten() {
-                for entry in entries {
-                    match entry {
-                        Err(other) if !needs_names => return Err(array::refusal(number, &other)),
-                        entry => sink(number, entry)?,
-                    }
-                }
+            if let Some(mut entries) = is_array
+                .then(|| array::entries(rest, needs_names))
+                .flatten()
+            {
+                entries.try_for_each(|entry| sink(number, entry))?;
             } else if !is_heading {
                 read_text(number, rest, has_types, is_row, sink)?;
             }
