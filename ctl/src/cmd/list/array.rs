@@ -3,37 +3,44 @@
 use std::io;
 
 use ipfs_cluster_protocol::api::error::truncate_for_error;
-use serde_json::Value;
+use serde_json::{Deserializer, Value};
 
 use super::{Entry, InvalidLine};
 
-/// Returns an entry or an error for each element on a line, or `None` if the line is not JSON.
+/// Returns an entry or an error for each element on a line, or `None` if the line has other text.
 pub(super) fn entries(
     line: &[u8],
     skips_empty: bool,
 ) -> Option<impl Iterator<Item = Result<Entry, InvalidLine>>> {
-    let is_between = |c: char| c.is_whitespace() || "[],".contains(c);
-    let line = str::from_utf8(line).ok()?;
-    let part = || serde_json::from_str(&format!("[{}]", line.trim_matches(is_between)));
-    let mut elements = flatten(serde_json::from_str(line).or_else(|_| part()).ok()?);
-    elements.retain(|element| !skips_empty || element != "");
+    let mut elements = elements(str::from_utf8(line).ok()?)?;
+    elements.retain(|text| !skips_empty || !text.trim().is_empty());
     elements.dedup();
-    Some(elements.into_iter().map(|element| {
-        let text = element
-            .as_str()
-            .map_or_else(|| element.to_string(), str::to_owned);
-        let link = text
-            .parse()
-            .map_err(|e| InvalidLine::new(&truncate_for_error(&text), e))?;
-        Ok(Entry::named(link, ""))
+    Some(elements.into_iter().map(|text| match text.parse() {
+        Ok(link) => Ok(Entry::named(link, "")),
+        Err(error) => Err(InvalidLine::new(&text, error)),
     }))
 }
 
-/// Returns the elements of nested arrays, whose depth the parser limits.
-fn flatten(value: Value) -> Vec<Value> {
-    match value {
-        Value::Array(elements) => elements.into_iter().flat_map(flatten).collect(),
-        element => vec![element],
+/// Returns the values between the brackets of any depth. Strings can also have the single quotes of Python.
+fn elements(mut rest: &str) -> Option<Vec<String>> {
+    let mut found = Vec::new();
+    loop {
+        rest = rest.trim_start_matches(|c: char| c.is_whitespace() || "[],".contains(c));
+        if rest.is_empty() {
+            return Some(found);
+        }
+        if let Some(quoted) = rest.strip_prefix('\'') {
+            let (text, after) = quoted.split_once('\'')?;
+            found.push(text.to_owned());
+            rest = after;
+            continue;
+        }
+        let mut values = Deserializer::from_str(rest).into_iter();
+        found.push(match values.next()?.ok()? {
+            Value::String(text) => text,
+            other => other.to_string(),
+        });
+        rest = rest.get(values.byte_offset()..)?;
     }
 }
 
@@ -42,23 +49,27 @@ fn flatten(value: Value) -> Vec<Value> {
 #[derive(Default)]
 pub(super) struct Kinds {
     has_link: bool,
-    /// First line with more than links.
-    other: Option<u64>,
+    /// Line and description of the first entry that is more than a link.
+    other: Option<(u64, String)>,
 }
 
 impl Kinds {
     pub(super) fn add(&mut self, number: u64, entry: &Result<Entry, InvalidLine>) {
         self.has_link |= matches!(entry, Ok(Entry::Link(..)));
-        if !matches!(entry, Ok(Entry::Link(_, keys)) if keys.is_empty()) {
-            self.other.get_or_insert(number);
-        }
+        let other = match entry {
+            _ if self.other.is_some() => return,
+            Ok(Entry::Link(_, keys)) if keys.is_empty() => return,
+            Ok(_) => "an object or a name".to_owned(),
+            Err(line) => format!("{:?}", truncate_for_error(&line.cid)),
+        };
+        self.other = Some((number, other));
     }
 
     /// Fails if the array has links and something else.
     pub(super) fn check(self) -> io::Result<()> {
         match self.other.filter(|_| self.has_link) {
-            Some(number) => Err(io::Error::other(format!(
-                "line {number}: an element of the array is no valid CID or link; correct it, or write each pin as an object with the keys cid and name"
+            Some((number, other)) => Err(io::Error::other(format!(
+                "line {number}: the array has {other}, which is no valid CID or link; correct it, or write each pin as an object with the keys cid and name"
             ))),
             None => Ok(()),
         }
@@ -109,6 +120,9 @@ mod tests {
         for (file, is_read) in [
             (format!(r#"["{A}","a"]"#), false),
             (format!(r#"["{A}",""]"#), false),
+            (format!("[['{A}', ''], ['{B}', '']]"), false),
+            (format!(r#"[{{"name":"a"}},"{A}"]"#), false),
+            (format!(r#"[["{A}"],["{B}"]"#), false),
             (format!(r#"[["{A}", "a"], ["{B}", "b"]]"#), false),
             (format!("[\n'{A}',\n'a'\n]"), false),
             (format!("[\n\"{A}\",\n{{\"name\":\"a\"}}\n]"), false),

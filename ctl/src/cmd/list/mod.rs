@@ -19,7 +19,11 @@ mod unread;
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use ipfs_cluster_ctl::files::archives::starts_like_archive;
-use ipfs_cluster_protocol::api::{export::without_array, input, link::ContentLink};
+use ipfs_cluster_protocol::api::{
+    export::{is_array as is_array_of_objects, without_array},
+    input,
+    link::ContentLink,
+};
 use serde_json::{Map, Value};
 
 use self::objects::ObjectReader;
@@ -120,7 +124,9 @@ pub(super) fn read_list(
     selection: ColumnSelection<'_>,
     sink: Sink<'_>,
 ) -> Result<Unread, ListError> {
-    let mut file = BufReader::with_capacity(256 * 1024, without_array(input::file_reader(file)));
+    let mut file = BufReader::new(input::file_reader(file));
+    let has_objects = is_array_of_objects(file.fill_buf()?);
+    let mut file = BufReader::with_capacity(256 * 1024, without_array(file));
     let start = read_start(&mut file)?;
     if starts_like_archive(&start.concat()) {
         let text = "this is a CAR archive; name its file in `import`, or use `add --format car`";
@@ -156,7 +162,7 @@ pub(super) fn read_list(
         };
         sink(number, entry)
     })?;
-    if is_array && !needs_names {
+    if (is_array || has_objects) && !needs_names {
         kinds.check()?;
     }
     Ok(unread)

@@ -18,12 +18,12 @@ fn elements(start: &[u8]) -> Option<&[u8]> {
 }
 
 /// Replaces the brackets and commas of an array of objects by white space. Other files stay the same.
-/// Reading fails at the end of an array of objects or strings without its closing bracket.
+/// Reading fails at the end of an array of objects, strings or arrays without its closing bracket.
 pub fn without_array<R: Read>(file: R) -> impl Read + use<R> {
     ArrayReader {
         file: io::Cursor::new(Vec::new()).chain(file),
         is_array: None,
-        has_strings: false,
+        is_kept: false,
         scanner: Scanner::default(),
     }
 }
@@ -33,8 +33,8 @@ struct ArrayReader<R> {
     file: io::Chain<io::Cursor<Vec<u8>>, R>,
     /// `None` before the first read.
     is_array: Option<bool>,
-    /// Whether the array starts with a string, and so passes unchanged.
-    has_strings: bool,
+    /// Whether the array starts with a string or an array, and so passes unchanged.
+    is_kept: bool,
     scanner: Scanner,
 }
 
@@ -43,8 +43,8 @@ impl<R: Read> Read for ArrayReader<R> {
         if self.is_array.is_none() {
             let (start, rest) = self.file.get_mut();
             rest.take(START_BYTES).read_to_end(start.get_mut())?;
-            self.has_strings = matches!(elements(start.get_ref()), Some([b'"', ..]));
-            self.is_array = Some(self.has_strings || is_array(start.get_ref()));
+            self.is_kept = matches!(elements(start.get_ref()), Some([b'"' | b'[', ..]));
+            self.is_array = Some(self.is_kept || is_array(start.get_ref()));
         }
         let read = self.file.read(buffer)?;
         if self.is_array == Some(true) {
@@ -54,7 +54,7 @@ impl<R: Read> Read for ArrayReader<R> {
             }
             for byte in buffer.iter_mut().take(read) {
                 let converted = self.scanner.convert(*byte);
-                if !self.has_strings {
+                if !self.is_kept {
                     *byte = converted;
                 }
             }
