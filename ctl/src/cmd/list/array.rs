@@ -60,6 +60,7 @@ impl Kinds {
             _ if self.other.is_some() => return,
             Ok(Entry::Link(_, keys)) if keys.is_empty() => return,
             Ok(_) => "an object or a name".to_owned(),
+            Err(line) if line.cid.is_empty() => "an empty or unreadable element".to_owned(),
             Err(line) => format!("{:?}", truncate_for_error(&line.cid)),
         };
         self.other = Some((number, other));

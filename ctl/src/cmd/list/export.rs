@@ -6,14 +6,11 @@
 use std::{
     cell::Cell,
     fmt,
-    io::{self, BufRead, BufReader, Read},
+    io::{self, BufReader, Read},
     rc::Rc,
 };
 
-use ipfs_cluster_protocol::{
-    api::{input, link::ContentLink},
-    limits::ORIGINS_MAX,
-};
+use ipfs_cluster_protocol::{api::link::ContentLink, limits::ORIGINS_MAX};
 use serde::de::{
     DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor,
 };
@@ -21,7 +18,7 @@ use serde_json::{Map, Value};
 
 use super::{
     ColumnSelection, Columns, Entry, ExportPage, InvalidLine, LINE_BYTES_MAX, ListError, Sink,
-    Unread, read_list,
+    Unread, decode_with_head, read_list,
     row::{link_of_object, read_row, row_hash},
     unread::has_cid,
 };
@@ -40,8 +37,8 @@ pub(in crate::cmd) fn read_export(
     columns: Option<&Columns>,
     sink: Sink<'_>,
 ) -> Result<(Vec<ExportPage>, Unread), ListError> {
-    let mut file = BufReader::with_capacity(256 * 1024, input::file_reader(file));
-    if is_json_object(file.fill_buf()?) {
+    let (head, file) = decode_with_head(file)?;
+    if is_json_object(&head) {
         return read_json(file, sink);
     }
     let selection = ColumnSelection {
@@ -331,6 +328,14 @@ mod tests {
             format!("cid,name\n{A},\n{A},\"5 inch\n{B},b\n"),
         ] {
             assert_eq!(read(&text), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn layout_of_an_array_does_not_matter() {
+        for blank in ["", "\n  "] {
+            let text = format!(r#"[{blank}{{"rows":[{{"cid":"{A}"}}]}}{blank}]"#);
+            assert_eq!(read(&text), Ok(vec![format!("/ipfs/{A} {{}}")]), "{text}");
         }
     }
 

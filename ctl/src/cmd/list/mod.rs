@@ -40,6 +40,8 @@ use crate::exit::CommandError;
 pub(super) const LINE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum number of lines before the first CID.
 const START_LINES_MAX: usize = 100;
+/// Number of bytes that show whether a file is JSON.
+const HEAD_BYTES: u64 = 4096;
 /// Types that `ipfs pin ls` prints after each CID.
 const KUBO_TYPES: [&str; 3] = ["recursive", "direct", "indirect"];
 
@@ -124,8 +126,8 @@ pub(super) fn read_list(
     selection: ColumnSelection<'_>,
     sink: Sink<'_>,
 ) -> Result<Unread, ListError> {
-    let mut file = BufReader::new(input::file_reader(file));
-    let has_objects = is_array_of_objects(file.fill_buf()?);
+    let (head, file) = decode_with_head(file)?;
+    let has_objects = is_array_of_objects(&head);
     let mut file = BufReader::with_capacity(256 * 1024, without_array(file));
     let start = read_start(&mut file)?;
     if starts_like_archive(&start.concat()) {
@@ -166,6 +168,13 @@ pub(super) fn read_list(
         kinds.check()?;
     }
     Ok(unread)
+}
+
+/// Returns the first bytes of a decoded file, and all of it. The first read of the decoder has only three bytes.
+fn decode_with_head<R: Read>(file: R) -> io::Result<(Vec<u8>, impl Read + use<R>)> {
+    let (mut file, mut head) = (input::file_reader(file), Vec::new());
+    file.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
+    Ok((head.clone(), Cursor::new(head).chain(file)))
 }
 
 /// Reads the lines up to the first one with a CID or an object.
