@@ -222,7 +222,7 @@ fn read_lines(
     let first = first.unwrap_or_default();
     let second_word = first.split_whitespace().nth(1).unwrap_or_default();
     let has_types = KUBO_TYPES.contains(&second_word);
-    let mut objects = ObjectReader::default();
+    let (mut objects, mut is_column) = (ObjectReader::default(), false);
     let (mut number, mut line) = (0, Vec::new());
     while let Some(is_complete) = read_line(&mut file, &mut line)? {
         number += 1;
@@ -252,13 +252,28 @@ fn read_lines(
                 .flatten()
             {
                 entries.try_for_each(|entry| sink(number, entry))?;
-            } else if !is_heading {
+            } else if is_heading {
+                is_column = true;
+            } else if let Some(path) = is_column.then(|| path_in_cell(text)).flatten() {
+                sink(number, Ok(Entry::named(path, "")))?;
+            } else {
                 read_text(number, rest, has_types, is_row, sink)?;
             }
         }
     }
     objects.finish(sink)?;
     Ok(())
+}
+
+/// Returns the path with spaces that fills a line below the heading of the only column.
+fn path_in_cell(line: &[u8]) -> Option<ContentLink> {
+    let text = str::from_utf8(line.trim_ascii_start()).ok()?;
+    let is_cell = text.contains(' ')
+        && !text.starts_with(is_separator)
+        && !text.contains(['\t', ',', ';'])
+        && !text.split(' ').skip(1).any(is_link);
+    let link = text.parse().ok().filter(|_| is_cell);
+    link.filter(|link| matches!(link, ContentLink::Path(_)))
 }
 
 /// Removes the blanks at the end of a line, but not the tab after a path with spaces.

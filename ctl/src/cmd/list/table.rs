@@ -658,6 +658,8 @@ mod tests {
                 format!("cid\n\"{A}/x \"\"y\"\" z\"\n"),
                 format!("2 {A}/x \"y\" z"),
             ),
+            (format!("cid\r\n{A}/x y \r\n"), format!("2 {A}/x y ")),
+            (format!("cid\n{A} a\n"), format!("2 {A} name=\"a\"")),
             (format!("{A}/x \t\r\n"), format!("1 {A}/x ")),
             (format!("[\"{A}/x y\"]\n"), format!("1 {A}/x y")),
             (format!("\t{A}/x y\t\n"), format!("1 {A}/x y")),
