@@ -439,7 +439,11 @@ impl JobContext {
             blocks.fetch_max(done.blocks, Ordering::Relaxed);
         };
         let request = |is_repeated| self.fetch(job, spec, mode, is_repeated);
-        let fetch = || job.received.repeating(request);
+        let is_pinned = move || async move {
+            let found = self.parts.ipfs.pin_mode(spec.cid).await?;
+            Ok(found == Some(mode) || found == Some(PinMode::Recursive))
+        };
+        let fetch = || job.received.repeating(request, is_pinned);
         origins
             .pin(&*self.parts.ipfs, part, fetch, report, |e| {
                 failure_of(e).is_above_limit()

@@ -1,13 +1,19 @@
 //! Progress of one attempt, which its job and the tracker share.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    time::Duration,
+};
 
 use futures::{
     FutureExt,
-    future::{Fuse, FusedFuture},
+    future::{Fuse, FusedFuture, select},
 };
 use ipfs_cluster_ipfs::IpfsError;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::timeout};
+
+/// Time that the slower of two requests gets after the other one has pinned the content.
+const SLOWER_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Content that the IPFS node received in one attempt.
 #[derive(Debug, Default)]
@@ -40,10 +46,19 @@ impl ReceivedContent {
     /// Awaits a request to the node, and also the latest repetition, for which `request` gets `true`.
     ///
     /// The first request stays, because it keeps a garbage collection of Kubo from the blocks.
-    pub(super) async fn repeating<F: Future<Output = Result<(), IpfsError>>>(
+    ///
+    /// Kubo removes a pin before it pins the CID again, so the end of one request can leave no pin although the other
+    /// one has succeeded. After a repetition, only `is_pinned` counts.
+    pub(super) async fn repeating<F, P>(
         &self,
         request: impl Fn(bool) -> F,
-    ) -> Result<(), IpfsError> {
+        is_pinned: impl FnOnce() -> P,
+    ) -> Result<(), IpfsError>
+    where
+        F: Future<Output = Result<(), IpfsError>>,
+        P: Future<Output = Result<bool, IpfsError>>,
+    {
+        let mut was_repeated = false;
         let (mut first, mut second) = (
             Box::pin(request(false).fuse()),
             Box::pin(Fuse::terminated()),
@@ -58,19 +73,31 @@ impl ReceivedContent {
                         std::mem::swap(&mut first, &mut second);
                     }
                     second.set(request(true).fuse());
+                    was_repeated = true;
                     continue;
                 }
             };
             if result.is_ok() || first.is_terminated() && second.is_terminated() {
-                return result;
+                break result?;
             }
+        }
+        if !was_repeated {
+            return Ok(());
+        }
+        if !(first.is_terminated() && second.is_terminated()) {
+            let _ = timeout(SLOWER_REQUEST_TIMEOUT, select(&mut first, &mut second)).await;
+        }
+        drop((first, second));
+        match is_pinned().await? {
+            true => Ok(()),
+            false => Box::pin(request(true)).await,
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::{cell::Cell, future::ready};
 
     use tokio::time::{Instant, sleep};
 
@@ -81,7 +108,8 @@ mod tests {
         let seconds = Duration::from_secs;
         // Duration and success of both requests, and of the attempt.
         for (first, second, expected) in [
-            ((100, false), (5, true), (6, true)),
+            ((100, false), (5, true), (8, true)),
+            ((7, true), (5, true), (7, true)),
             ((2, false), (50, true), (51, true)),
             ((50, true), (2, false), (50, true)),
             ((2, false), (5, false), (6, false)),
@@ -96,9 +124,28 @@ mod tests {
                     .ok_or(IpfsError::Stalled(seconds(time)))
             };
             let repeat = sleep(seconds(1)).map(|()| received.repeat());
-            let (result, ()) = tokio::join!(received.repeating(request), repeat);
+            let (result, ()) =
+                tokio::join!(received.repeating(request, || ready(Ok(true))), repeat);
             assert_eq!((started_at.elapsed().as_secs(), result.is_ok()), expected);
             assert_eq!(received.blocks(), 0);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pin_that_the_slower_request_removed_is_made_again() {
+        let (received, has_pin) = (ReceivedContent::default(), Cell::new(false));
+        // As in Kubo, a request removes the pin after it has found the root, and adds it after its walk.
+        let request = async |is_repeated| {
+            let (search, walk) = if is_repeated { (0, 1) } else { (3, 100) };
+            sleep(Duration::from_secs(search)).await;
+            has_pin.set(false);
+            sleep(Duration::from_secs(walk)).await;
+            has_pin.set(true);
+            Ok(())
+        };
+        let repeat = sleep(Duration::from_secs(1)).map(|()| received.repeat());
+        let pin = received.repeating(request, || ready(Ok(has_pin.get())));
+        let (result, ()) = tokio::join!(pin, repeat);
+        assert_eq!((result, has_pin.get()), (Ok(()), true));
     }
 }
