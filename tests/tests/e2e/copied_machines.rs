@@ -35,6 +35,21 @@ fn signal(peer: &Peer, name: &str) {
     );
 }
 
+/// Stops a peer. On a busy machine, its threads can still store an entry after `kill` has returned.
+async fn freeze(peer: &Peer) {
+    signal(peer, "-STOP");
+    let is_stopped = |task: fs::DirEntry| {
+        let status = fs::read_to_string(task.path().join("status"));
+        status.is_ok_and(|status| status.contains("State:\tT"))
+    };
+    wait_until("stopped threads", Duration::from_secs(30), || async {
+        let tasks = fs::read_dir(format!("/proc/{}/task", peer.pid()));
+        let has_stopped = tasks.into_iter().flatten().flatten().all(is_stopped);
+        has_stopped.then_some(()).ok_or("a thread runs")
+    })
+    .await;
+}
+
 async fn until_writable(peer: &Peer) {
     wait_until("writes", Duration::from_secs(60), || async {
         http::ok(peer.request("GET", "/health/ready?for=write").await)
@@ -229,7 +244,7 @@ fn replaced_entry_goes_to_trash() {
         )
         .await;
         for peer in others {
-            signal(&cluster.peers[peer], "-STOP");
+            freeze(&cluster.peers[peer]).await;
         }
         let path = format!("/pins/{cid}?name=last");
         assert!(http::ok(cluster.peers[leader].request("POST", &path).await).is_err());
