@@ -435,8 +435,7 @@ impl JobContext {
         part.bytes_max = unchecked_limit(job, spec).map_or(u64::MAX, |(limit, _)| limit);
         let report = |done: PinProgress| {
             self.counters.steps.fetch_add(1, Ordering::Relaxed);
-            let blocks = &job.received.blocks;
-            blocks.fetch_max(done.blocks, Ordering::Relaxed);
+            job.received.advance(done.blocks);
         };
         let request = |is_repeated| self.fetch(job, spec, mode, is_repeated);
         let is_pinned = move || async move {
@@ -465,9 +464,7 @@ impl JobContext {
         let report = move |progress: PinProgress| {
             bytes.fetch_max(progress.bytes, Ordering::Relaxed);
             counters.steps.fetch_add(1, Ordering::Relaxed);
-            received
-                .blocks
-                .fetch_max(progress.blocks, Ordering::Relaxed);
+            received.advance(progress.blocks);
             received.bytes.fetch_max(progress.bytes, Ordering::Relaxed);
         };
         if let Some((limit, failure)) = unchecked_limit(job, spec) {

@@ -12,7 +12,7 @@ use futures::{
 use ipfs_cluster_ipfs::IpfsError;
 use tokio::{sync::Notify, time::timeout};
 
-/// Time that the slower of two requests gets after the other one has pinned the content.
+/// Time without progress that the slower of two requests gets after the other one has pinned the content.
 const SLOWER_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Content that the IPFS node received in one attempt.
@@ -23,6 +23,8 @@ pub(super) struct ReceivedContent {
     pub(super) bytes: AtomicU64,
     /// Whether the job has ended its search, and waits for a worker.
     pub(super) waits: AtomicBool,
+    /// Whether a request has succeeded, so that further ones only walk the same blocks again.
+    is_whole: AtomicBool,
     repetitions: Notify,
 }
 
@@ -33,6 +35,15 @@ impl ReceivedContent {
 
     pub(super) fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Records that a request has advanced to this number of blocks. A further walk raises the count, too, because
+    /// uploads wait only while it grows.
+    pub(super) fn advance(&self, blocks: u64) {
+        match self.is_whole.load(Ordering::Relaxed) {
+            true => self.blocks.fetch_add(1, Ordering::Relaxed),
+            false => self.blocks.fetch_max(blocks, Ordering::Relaxed),
+        };
     }
 
     /// Lets the job repeat its request, whose progress then counts from the start.
@@ -84,7 +95,11 @@ impl ReceivedContent {
         if !was_repeated {
             return Ok(());
         }
-        if !(first.is_terminated() && second.is_terminated()) {
+        self.is_whole.store(true, Ordering::Relaxed);
+        let mut before = None;
+        while !(first.is_terminated() && second.is_terminated())
+            && before.replace(self.blocks()) != Some(self.blocks())
+        {
             let _ = timeout(SLOWER_REQUEST_TIMEOUT, select(&mut first, &mut second)).await;
         }
         drop((first, second));
@@ -147,5 +162,21 @@ mod tests {
         let pin = received.repeating(request, || ready(Ok(has_pin.get())));
         let (result, ()) = tokio::join!(pin, repeat);
         assert_eq!((result, has_pin.get()), (Ok(()), true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slower_request_with_progress_is_awaited() {
+        let (received, started_at) = (ReceivedContent::default(), Instant::now());
+        let request = async |is_repeated| {
+            for step in 1..=if is_repeated { 1 } else { 10 } {
+                sleep(Duration::from_secs(1)).await;
+                received.advance(if is_repeated { 100 } else { step });
+            }
+            Ok(())
+        };
+        let repeat = sleep(Duration::from_millis(500)).map(|()| received.repeat());
+        let (result, ()) = tokio::join!(received.repeating(request, || ready(Ok(true))), repeat);
+        assert_eq!((result, started_at.elapsed().as_secs()), (Ok(()), 10));
+        assert_eq!(received.blocks(), 109);
     }
 }
