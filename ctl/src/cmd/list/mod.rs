@@ -253,7 +253,7 @@ fn read_lines(
             {
                 entries.try_for_each(|entry| sink(number, entry))?;
             } else if is_heading {
-                is_column = true;
+                is_column |= !rest.starts_with(b"#");
             } else if let Some(path) = is_column.then(|| path_in_cell(text)).flatten() {
                 sink(number, Ok(Entry::named(path, "")))?;
             } else {
@@ -268,12 +268,12 @@ fn read_lines(
 /// Returns the path with spaces that fills a line below the heading of the only column.
 fn path_in_cell(line: &[u8]) -> Option<ContentLink> {
     let text = str::from_utf8(line.trim_ascii_start()).ok()?;
-    let is_cell = text.contains(' ')
-        && !text.starts_with(is_separator)
+    let is_cell = !text.starts_with(is_separator)
         && !text.contains(['\t', ',', ';'])
         && !text.split(' ').skip(1).any(is_link);
     let link = text.parse().ok().filter(|_| is_cell);
-    link.filter(|link| matches!(link, ContentLink::Path(_)))
+    let has_space = |path: &str| path.split('/').skip(3).any(|name| name.contains(' '));
+    link.filter(|link: &ContentLink| has_space(&link.to_string()))
 }
 
 /// Removes the blanks at the end of a line, but not the tab after a path with spaces.

@@ -660,6 +660,11 @@ mod tests {
             ),
             (format!("cid\r\n{A}/x y \r\n"), format!("2 {A}/x y ")),
             (format!("cid\n{A} a\n"), format!("2 {A} name=\"a\"")),
+            (format!("# root\n{A}/x a\n"), format!("2 {A}/x name=\"a\"")),
+            (
+                format!("cid\nhttps://gateway.test/ipfs/{A}/x?k=v a\n"),
+                format!("2 {A}/x name=\"a\""),
+            ),
             (format!("{A}/x \t\r\n"), format!("1 {A}/x ")),
             (format!("[\"{A}/x y\"]\n"), format!("1 {A}/x y")),
             (format!("\t{A}/x y\t\n"), format!("1 {A}/x y")),
