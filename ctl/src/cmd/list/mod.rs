@@ -265,11 +265,12 @@ fn read_lines(
     Ok(())
 }
 
-/// Returns the path with spaces that fills a line below the heading of the only column.
+/// Returns the path with spaces that fills a line below the heading of the only column. A URL has no spaces.
 fn path_in_cell(line: &[u8]) -> Option<ContentLink> {
     let text = str::from_utf8(line.trim_ascii_start()).ok()?;
     let is_cell = !text.starts_with(is_separator)
         && !text.contains(['\t', ',', ';'])
+        && !text.contains("://")
         && !text.split(' ').skip(1).any(is_link);
     let link = text.parse().ok().filter(|_| is_cell);
     let has_space = |path: &str| path.split('/').skip(3).any(|name| name.contains(' '));

@@ -662,8 +662,8 @@ mod tests {
             (format!("cid\n{A} a\n"), format!("2 {A} name=\"a\"")),
             (format!("# root\n{A}/x a\n"), format!("2 {A}/x name=\"a\"")),
             (
-                format!("cid\nhttps://gateway.test/ipfs/{A}/x?k=v a\n"),
-                format!("2 {A}/x name=\"a\""),
+                format!("cid\nhttps://gateway.test/ipfs/{A}/x%20y?k=v a\n"),
+                format!("2 {A}/x y name=\"a\""),
             ),
             (format!("{A}/x \t\r\n"), format!("1 {A}/x ")),
             (format!("[\"{A}/x y\"]\n"), format!("1 {A}/x y")),
