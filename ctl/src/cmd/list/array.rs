@@ -44,7 +44,7 @@ fn elements(mut rest: &str) -> Option<Vec<String>> {
     }
 }
 
-/// Kinds of the entries of an array. Beside a link, anything else may be its name, and the link alone would unpin all
+/// Kinds of the entries of an array. Anything next to a link may be its name, and a link without a name unpins all
 /// names.
 #[derive(Default)]
 pub(super) struct Kinds {
@@ -70,7 +70,7 @@ impl Kinds {
     pub(super) fn check(self) -> io::Result<()> {
         match self.other.filter(|_| self.has_link) {
             Some((number, other)) => Err(io::Error::other(format!(
-                "line {number}: the array has {other}, which is no valid CID or link; correct it, or write each pin as an object with the keys cid and name"
+                "line {number}: the array has {other}, which is not a valid CID or link; correct it, or write each pin as an object with the keys cid and name"
             ))),
             None => Ok(()),
         }
