@@ -21,7 +21,7 @@ use serde::{
     de::{self, IgnoredAny},
 };
 
-pub use self::array::{is_array, without_array};
+pub use self::array::{Shape, is_array, without_array};
 use crate::{input, pin::Pin as PinObject};
 
 /// Exported pin.

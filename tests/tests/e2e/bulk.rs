@@ -21,6 +21,30 @@ fn run(peer: &Peer, args: &[&str]) -> (i32, String, String) {
 }
 
 #[test]
+fn line_with_two_readings_changes_no_pin() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let files = dir.path().join("files");
+        std::fs::create_dir(&files).unwrap();
+        for name in ["a", "a b"] {
+            write(&files, name, name);
+        }
+        let (_, root, _) = run(peer, &["add", "-r", "-Q", files.to_str().unwrap()]);
+        let lines = format!("# cid\n{root}/a b\n{root}/a c\n\"{root}/a\" b\n\"{root}/a b\"\n");
+        let list = write(dir.path(), "list", &lines);
+        for command in ["add", "rm"] {
+            let (code, out, err) = run(peer, &["pin", command, "--from", &list]);
+            assert!(code == 2 && out.ends_with(" 1 failed"), "{out} {err}");
+            assert!(
+                err.contains("line 2") && err.contains("also a path"),
+                "{err}"
+            );
+        }
+    });
+}
+
+#[test]
 fn pins_from_a_file_are_backed_up_and_restored() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(3)).await;

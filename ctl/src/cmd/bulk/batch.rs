@@ -23,8 +23,8 @@ use tokio::sync::mpsc;
 use super::{BulkAction, CONCURRENT_REQUESTS};
 use crate::{
     cmd::list::{
-        ColumnSelection, Columns, Ended, Entry, InvalidLine, ListError, Unread, name_heading_rank,
-        read_list,
+        ColumnSelection, Columns, Ended, Entry, InvalidLine, ListError, UNSPLIT_KEY, Unread,
+        name_heading_rank, read_list,
     },
     exit::CommandError,
 };
@@ -86,8 +86,8 @@ pub(in crate::cmd) enum ServicePins {
 pub(super) enum Line {
     /// Pin object.
     Json(Vec<u8>),
-    /// Path whose CID is not known yet, and the other keys of its pin object.
-    Path(String, Map<String, Value>),
+    /// Path whose CID is not known yet, the other keys of its pin object, and the value of [`UNSPLIT_KEY`].
+    Path(String, Map<String, Value>, Option<Value>),
 }
 
 /// Line of a request with its origin.
@@ -353,6 +353,7 @@ fn encode(action: BulkAction, entry: Entry) -> Result<(Option<Cid>, Line), Inval
         Entry::Object(json) => return encode_object(action, json),
         Entry::Link(link, keys) => (link, keys),
     };
+    let unsplit = keys.remove(UNSPLIT_KEY);
     match action {
         BulkAction::Pin | BulkAction::Import => {}
         BulkAction::Unpin => {
@@ -365,7 +366,7 @@ fn encode(action: BulkAction, entry: Entry) -> Result<(Option<Cid>, Line), Inval
     }
     Ok(match link {
         ContentLink::Cid(cid) => (Some(cid), Line::Json(encode_cid(cid, keys))),
-        ContentLink::Path(path) => (None, Line::Path(path, keys)),
+        ContentLink::Path(path) => (None, Line::Path(path, keys, unsplit)),
     })
 }
 
@@ -468,7 +469,7 @@ mod tests {
         let batch = batches(action, text).remove(0);
         let lines = batch.lines.into_iter().map(|line| match line.line {
             Line::Json(json) => String::from_utf8(json).unwrap(),
-            Line::Path(path, keys) => format!("{path} {}", Value::Object(keys)),
+            Line::Path(path, keys, _) => format!("{path} {}", Value::Object(keys)),
         });
         let errors = batch.failed.into_iter().map(|failed| failed.message);
         (lines.collect(), errors.collect())

@@ -378,31 +378,65 @@ impl CommandContext {
         let encoded = batch.lines.into_iter().map(async |line| {
             let json = match line.line {
                 Line::Json(json) => Ok((line.cid, json)),
-                Line::Path(path, keys) => match self.resolve(&path).await {
-                    Ok(cid) => Ok((Some(cid), encode_cid(cid, keys))),
-                    Err(e) => Err((path, e)),
-                },
+                Line::Path(path, keys, unsplit) => {
+                    let unsplit = unsplit.as_ref().and_then(|path| path.as_str());
+                    let found = self.resolve_line(line.number, &path, unsplit).await?;
+                    found.map(|cid| (Some(cid), encode_cid(cid, keys)))
+                }
             };
-            (line.number, json)
+            Ok::<_, Error>((line.number, json))
         });
         let mut encoded = std::pin::pin!(stream::iter(encoded).buffered(CONCURRENT_LOOKUPS));
-        while let Some((number, json)) = encoded.next().await {
+        while let Some((number, json)) = encoded.next().await.transpose()? {
             match json {
                 Ok((cid, json)) => {
                     sent.lines.push((number, cid));
                     sent.body.extend_from_slice(&json);
                     sent.body.push(b'\n');
                 }
-                Err((path, e @ Error::Api { .. })) => sent.failed.push(FailedLine {
-                    line: number,
-                    cid: truncate_for_error(&path),
-                    code: e.status(),
-                    message: e.to_string(),
-                    hint: e.hint().unwrap_or_default(),
-                }),
-                Err((_, e)) => return Err(e),
+                Err(failed) => sent.failed.push(failed),
             }
         }
         Ok(sent)
     }
+
+    /// Returns the CID of a path, or the failure of its line. A line fails if it is also a path as a whole.
+    async fn resolve_line(
+        &self,
+        line: u64,
+        path: &str,
+        unsplit: Option<&str>,
+    ) -> Result<Result<Cid, FailedLine>, Error> {
+        let failed = |code, message, hint| FailedLine {
+            line,
+            cid: truncate_for_error(path),
+            code,
+            message,
+            hint,
+        };
+        let mut found = self.resolve(path).await;
+        if let Some(unsplit) = unsplit.filter(|_| !found.as_ref().is_err_and(is_unanswered)) {
+            match self.resolve(unsplit).await {
+                Ok(_) => {
+                    let message = "the whole line is also a path, so its name is unclear";
+                    let hint = "put the path in double quotes, or add the heading `cid` to a list without names";
+                    return Ok(Err(failed(400, message.to_owned(), hint.to_owned())));
+                }
+                Err(e) if is_unanswered(&e) => found = Err(e),
+                Err(_) => {}
+            }
+        }
+        match found {
+            Err(e @ Error::Api { .. }) => {
+                let hint = e.hint().unwrap_or_default();
+                Ok(Err(failed(e.status(), e.to_string(), hint)))
+            }
+            found => found.map(Ok),
+        }
+    }
+}
+
+/// Returns whether an error leaves open if a path exists.
+fn is_unanswered(error: &Error) -> bool {
+    !matches!(error, Error::Api { .. }) || error.status() >= 500
 }

@@ -137,11 +137,22 @@ mod tests {
 
     #[test]
     fn each_cut_array_is_an_error() {
-        for between in ["", "\n"] {
-            let file = format!(r#"[{between}"{A}/x y",{between}"{B}"{between}]"#);
-            for end in 1..file.len() {
-                let error = read_with(&file.as_bytes()[..end], None).unwrap_err();
-                assert!(error.contains("no closing bracket"), "{end}: {error}");
+        let comments = "# it's [\n".repeat(200);
+        for above in ["", &comments, &format!("# from {A}\n"), "My pins\n"] {
+            for array in [
+                format!(r#"["{A}/x] 'y","{B}"]"#),
+                format!("[\n\"{A}/x y\", # it's ]\n\"{B}\"\n]"),
+                format!(r#"['{A}/5" ]', '{B}']"#),
+                format!("[{A}/it's, {B}]"),
+                format!(r#"[{{"cid":"{A}"}},{{"cid":"{B}"}}]"#),
+            ] {
+                let file = [above, &array].concat();
+                let whole = read(&file);
+                assert!(whole.iter().any(|pin| pin.contains(B)), "{file}");
+                for end in above.len() + 1..file.len() {
+                    let error = read_with(&file.as_bytes()[..end], None).unwrap_err();
+                    assert!(error.contains("no closing bracket"), "{end}: {error}");
+                }
             }
         }
     }

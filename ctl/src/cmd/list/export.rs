@@ -10,7 +10,10 @@ use std::{
     rc::Rc,
 };
 
-use ipfs_cluster_protocol::{api::link::ContentLink, limits::ORIGINS_MAX};
+use ipfs_cluster_protocol::{
+    api::{export::Shape, input, link::ContentLink},
+    limits::ORIGINS_MAX,
+};
 use serde::de::{
     DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor,
 };
@@ -18,7 +21,7 @@ use serde_json::{Map, Value};
 
 use super::{
     ColumnSelection, Columns, Entry, ExportPage, InvalidLine, LINE_BYTES_MAX, ListError, Sink,
-    Unread, decode_with_head, read_list,
+    Unread, read_list,
     row::{link_of_object, read_row, row_hash},
     unread::has_cid,
 };
@@ -37,8 +40,8 @@ pub(in crate::cmd) fn read_export(
     columns: Option<&Columns>,
     sink: Sink<'_>,
 ) -> Result<(Vec<ExportPage>, Unread), ListError> {
-    let (head, file) = decode_with_head(file)?;
-    if is_json_object(&head) {
+    let (shape, file) = Shape::read(input::file_reader(file))?;
+    if shape.starts_with_object() {
         return read_json(file, sink);
     }
     let selection = ColumnSelection {
@@ -47,15 +50,6 @@ pub(in crate::cmd) fn read_export(
         is_export: true,
     };
     Ok((Vec::new(), read_list(file, selection, sink)?))
-}
-
-/// Returns whether a text starts with an object or an array of objects.
-fn is_json_object(start: &[u8]) -> bool {
-    let mut start = start.trim_ascii_start();
-    while let Some(inner) = start.strip_prefix(b"[") {
-        start = inner.trim_ascii_start();
-    }
-    start.starts_with(b"{")
 }
 
 fn read_json(file: impl Read, sink: Sink<'_>) -> Result<(Vec<ExportPage>, Unread), ListError> {

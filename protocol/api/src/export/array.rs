@@ -2,28 +2,79 @@
 
 use std::io::{self, Read};
 
-/// Number of bytes that determine whether a file is an array.
+/// Number of bytes that determine the [`Shape`] of a file.
 const START_BYTES: u64 = 4096;
+
+/// Start of a file with pins.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Shape {
+    /// Neither an object nor an array.
+    Text,
+    Object,
+    EmptyArray,
+    /// Array that starts with an object.
+    Objects,
+    /// Array whose first array starts with an object.
+    NestedObjects,
+    /// Any other array, also in the notation of Python or YAML.
+    Values,
+}
+
+impl Shape {
+    /// Returns the shape of a text, which can be cut off.
+    #[must_use]
+    pub fn of(start: &[u8]) -> Self {
+        let (mut rest, mut depth) = (start.trim_ascii_start(), 0_usize);
+        while let Some(inner) = rest.strip_prefix(b"[") {
+            (rest, depth) = (inner.trim_ascii_start(), depth + 1);
+        }
+        match (depth, rest.first()) {
+            (0, Some(b'{')) => Self::Object,
+            (0, _) => Self::Text,
+            (1, None | Some(b']')) => Self::EmptyArray,
+            (1, Some(b'{')) => Self::Objects,
+            (_, Some(b'{')) => Self::NestedObjects,
+            _ => Self::Values,
+        }
+    }
+
+    /// Returns the shape of a file, and all of its bytes.
+    pub fn read<R: Read>(mut file: R) -> io::Result<(Self, impl Read + use<R>)> {
+        let mut start = Vec::new();
+        file.by_ref().take(START_BYTES).read_to_end(&mut start)?;
+        Ok((Self::of(&start), io::Cursor::new(start).chain(file)))
+    }
+
+    #[must_use]
+    pub fn is_array(self) -> bool {
+        !matches!(self, Self::Text | Self::Object)
+    }
+
+    #[must_use]
+    pub fn starts_with_object(self) -> bool {
+        matches!(self, Self::Object | Self::Objects | Self::NestedObjects)
+    }
+
+    /// Returns whether the elements of the array can be pin objects.
+    fn is_array_of_pins(self) -> bool {
+        matches!(self, Self::EmptyArray | Self::Objects)
+    }
+}
 
 /// Returns whether a text starts with an array of objects. The text can be cut off.
 #[must_use]
 pub fn is_array(start: &[u8]) -> bool {
-    matches!(elements(start), Some([] | [b'{' | b']', ..]))
-}
-
-/// Returns the text from the first element of an array.
-fn elements(start: &[u8]) -> Option<&[u8]> {
-    let inner = start.trim_ascii_start().strip_prefix(b"[")?;
-    Some(inner.trim_ascii_start())
+    Shape::of(start).is_array_of_pins()
 }
 
 /// Replaces the brackets and commas of an array of objects by white space. Other files stay the same.
-/// Reading fails at the end of an array of objects, strings or arrays without its closing bracket.
+/// Reading fails at the end of any array without its closing bracket.
 pub fn without_array<R: Read>(file: R) -> impl Read + use<R> {
     ArrayReader {
         file: io::Cursor::new(Vec::new()).chain(file),
-        is_array: None,
-        is_kept: false,
+        shape: None,
         scanner: Scanner::default(),
     }
 }
@@ -32,29 +83,26 @@ struct ArrayReader<R> {
     /// Start and rest of the file.
     file: io::Chain<io::Cursor<Vec<u8>>, R>,
     /// `None` before the first read.
-    is_array: Option<bool>,
-    /// Whether the array starts with a string or an array, and so passes unchanged.
-    is_kept: bool,
+    shape: Option<Shape>,
     scanner: Scanner,
 }
 
 impl<R: Read> Read for ArrayReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.is_array.is_none() {
+        if self.shape.is_none() {
             let (start, rest) = self.file.get_mut();
             rest.take(START_BYTES).read_to_end(start.get_mut())?;
-            self.is_kept = matches!(elements(start.get_ref()), Some([b'"' | b'[', ..]));
-            self.is_array = Some(self.is_kept || is_array(start.get_ref()));
+            self.shape = Some(Shape::of(start.get_ref()));
         }
         let read = self.file.read(buffer)?;
-        if self.is_array == Some(true) {
+        if let Some(shape) = self.shape.filter(|shape| shape.is_array()) {
             if read == 0 && !buffer.is_empty() && self.scanner.depth > 0 {
                 let cause = "the array has no closing bracket, so the file is incomplete";
                 return Err(io::Error::new(io::ErrorKind::InvalidData, cause));
             }
             for byte in buffer.iter_mut().take(read) {
                 let converted = self.scanner.convert(*byte);
-                if !self.is_kept {
+                if shape.is_array_of_pins() {
                     *byte = converted;
                 }
             }
@@ -63,37 +111,50 @@ impl<R: Read> Read for ArrayReader<R> {
     }
 }
 
-/// Position in a JSON text.
+/// Position in a text with arrays.
 #[derive(Default)]
 struct Scanner {
     /// Number of open brackets and braces.
     depth: u64,
-    is_string: bool,
+    /// Byte that ends the current string, comment, or text after an array. None of them has several lines.
+    end: Option<u8>,
     is_escaped: bool,
+    /// Whether the last byte belongs to a value without quotes.
+    is_word: bool,
     /// Whether the array has its own line ends. Otherwise each object gets a line.
     has_lines: bool,
 }
 
 impl Scanner {
     fn convert(&mut self, byte: u8) -> u8 {
+        let is_escaped = std::mem::take(&mut self.is_escaped);
+        let follows_word = std::mem::take(&mut self.is_word);
         match byte {
-            _ if self.is_escaped => self.is_escaped = false,
-            b'\\' if self.is_string => self.is_escaped = true,
-            b'"' => self.is_string = !self.is_string,
-            _ if self.is_string => {}
-            b'\n' => self.has_lines |= self.depth > 0,
-            b',' if self.depth == 1 => return if self.has_lines { b' ' } else { b'\n' },
+            b'\n' | b'\r' => {
+                self.end = None;
+                self.has_lines |= self.depth > 0;
+            }
+            _ if is_escaped => {}
+            _ if self.end == Some(byte) => self.end = None,
+            _ if self.end.is_some() => self.is_escaped = byte == b'\\',
+            b' ' | b'\t' => {}
             b'[' if self.depth == 0 => {
                 self.depth = 1;
                 return b' ';
             }
+            b',' if self.depth == 0 => {}
+            _ if self.depth == 0 => self.end = Some(b'\n'),
+            b'#' if !follows_word => self.end = Some(b'\n'),
+            b'"' | b'\'' if !follows_word => self.end = Some(byte),
+            b',' if self.depth == 1 => return if self.has_lines { b' ' } else { b'\n' },
             b']' if self.depth == 1 => {
                 self.depth = 0;
                 return b' ';
             }
-            b'[' | b'{' if self.depth > 0 => self.depth += 1,
+            b'[' | b'{' => self.depth += 1,
             b']' | b'}' if self.depth > 1 => self.depth -= 1,
-            _ => {}
+            b',' | b':' => {}
+            _ => self.is_word = true,
         }
         byte
     }
