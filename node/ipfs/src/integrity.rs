@@ -95,6 +95,8 @@ pub enum BlockEvent {
     Corrupt(Cid),
     /// The node has a good copy of a corrupt block again.
     Replaced(Cid),
+    /// A read found a corrupt block. The node keeps it, and does not know its pins.
+    KeptCorrupt(Cid),
 }
 
 /// Blocks on the disk of a node. Denylists do not apply to reads.

@@ -348,6 +348,12 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         watch::channel(0).1
     }
 
+    /// Returns the place in which a further client of Kubo reports corrupt blocks.
+    #[doc(hidden)]
+    fn corrupt_blocks(&self) -> kubo::CorruptBlocks {
+        kubo::CorruptBlocks::default()
+    }
+
     /// Returns the data that the node keeps apart from its pins.
     #[doc(hidden)]
     async fn own_data(&self) -> Result<OwnData, IpfsError> {

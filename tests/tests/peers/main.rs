@@ -220,6 +220,16 @@ const TESTS: &[(&str, &str, fn())] = &[
         uploads::complete_waiting_pin,
     ),
     (
+        "pin_of_kubo_waits_for_an_abandoned_request",
+        KUBO,
+        uploads::wait_for_abandoned_request,
+    ),
+    (
+        "read_of_a_corrupt_block_of_kubo_starts_a_verification",
+        KUBO,
+        verify::verify_after_corrupt_read,
+    ),
+    (
         "proxy_hashes_the_reads_of_kubo",
         KUBO,
         verify::hash_reads_of_proxy,

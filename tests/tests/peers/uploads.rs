@@ -1,15 +1,26 @@
 //! Uploads to peers whose IPFS nodes are Kubo, which does not protect the blocks of an upload.
 
-use std::time::Duration;
+use std::{future::pending, time::Duration};
 
 use futures::StreamExt;
 use ipfs_cluster_ctl::client::{Client, EntryContent, Target, UploadEntry};
+use ipfs_cluster_ipfs::{
+    IpfsError, IpfsNode, NodePinRequest,
+    kubo::{Kubo, KuboTimeouts},
+};
 use ipfs_cluster_protocol::{
     api::add::AddParams,
     content::{car::section, options::ImportOptions},
+    pin::PinMode,
 };
+use ipfs_cluster_runtime::env::{Addr, real};
 use ipfs_cluster_tests::{Cluster, Setup, http, import_file, random_bytes, run_test, wait_until};
 use serde_json::{Value, json};
+use tokio::{
+    io::{copy, copy_bidirectional},
+    net::{TcpListener, TcpStream},
+    sync::oneshot,
+};
 
 use crate::kubo::KuboDaemon;
 
@@ -73,6 +84,52 @@ pub(crate) fn complete_waiting_pin() {
         cluster.wait_for_status(0, &cid, "pinning", 1).await;
         assert_eq!(http::add(peer.rest_port(), "", &content).await, cid);
         assert!(kubo.run(&["pin", "ls", "--type=recursive"]).contains(&cid));
+    });
+}
+
+/// Forwards connections to a port. That port sees the end of the first one only after `release`.
+async fn relay(listener: TcpListener, port: u16, release: oneshot::Receiver<()>) {
+    let mut release = Some(release);
+    while let Ok((mut client, _)) = listener.accept().await {
+        let mut node = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        let release = release.take();
+        tokio::spawn(async move {
+            let Some(release) = release else {
+                return drop(copy_bidirectional(&mut client, &mut node).await);
+            };
+            let (mut client, mut node) = (client.split(), node.split());
+            let requests = copy(&mut client.0, &mut node.1);
+            let responses = copy(&mut node.0, &mut client.1);
+            let forwarded = async { tokio::join!(requests, responses, pending::<()>()) };
+            tokio::select! {
+                _ = forwarded => {}
+                _ = release => {}
+            }
+        });
+    }
+}
+
+pub(crate) fn wait_for_abandoned_request() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = Addr::Tcp("127.0.0.1".into(), listener.local_addr().unwrap().port());
+        let (release, released) = oneshot::channel();
+        tokio::spawn(relay(listener, kubo.api_port(), released));
+        let timeouts = KuboTimeouts {
+            request: Duration::from_secs(5),
+            pin: Duration::from_secs(5),
+            ..KuboTimeouts::default()
+        };
+        let node = Kubo::new(addr, &real::env(), timeouts);
+        let (root, _) = import_file(&random_bytes(100).into(), &ImportOptions::default());
+        let request = NodePinRequest::new(root.cid, PinMode::Recursive, "");
+        let stalled = node.pin(request, Box::new(drop)).await;
+        assert!(matches!(stalled, Err(IpfsError::Stalled(_))), "{stalled:?}");
+        let error = node.pin_mode(root.cid).await.unwrap_err().to_string();
+        assert!(error.contains("canceled `pin add`"), "{error}");
+        drop(release);
+        assert_eq!(node.pin_mode(root.cid).await, Ok(None));
     });
 }
 

@@ -67,6 +67,36 @@ pub(crate) fn restore_dropped_block() {
     });
 }
 
+pub(crate) fn verify_after_corrupt_read() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let mut cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let (peer, data) = (&cluster.peers[0], random_bytes(600_000));
+        let cid = http::add(peer.rest_port(), "", &data).await;
+        assert_eq!(peer.ctl(&["repair", "pause", "--for", "1h"]).0, 0);
+        flip_stored_bit(&kubo.repo().join("blocks"), &data[300_000..300_032]);
+        let proxy = format!("--api=/ip4/127.0.0.1/tcp/{}", peer.proxy_port());
+        let read = kubo.command().args([&proxy, "cat", &cid]).output();
+        assert!(!read.unwrap().status.success());
+        let warning = "has a corrupt block";
+        let (_, overview, _) = peer.ctl(&["overview"]);
+        assert!(overview.contains(warning), "{overview}");
+
+        assert_eq!(cluster.peers[0].stop().await, Some(0));
+        cluster.restart(0).await;
+        let peer = &cluster.peers[0];
+        peer.wait_for_ctl(&["overview"], warning).await;
+        assert_eq!(peer.ctl(&["repair", "resume"]).0, 0);
+        let lost = "unexpectedly_unpinned";
+        cluster.wait_for_status(0, &cid, lost, 1).await;
+        assert_eq!(http::add(peer.rest_port(), "", &data).await, cid);
+        assert_eq!(peer.ctl(&["verify", "--wait"]).0, 0);
+        let (_, overview, _) = peer.ctl(&["overview"]);
+        assert!(!overview.contains(warning), "{overview}");
+    });
+}
+
 pub(crate) fn hash_paths() {
     run_test(async {
         let (kubo, dir) = (KuboDaemon::dht_server(), tempfile::tempdir().unwrap());

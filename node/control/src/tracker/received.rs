@@ -50,8 +50,10 @@ impl ReceivedContent {
     ///
     /// `block/put` does not always wake a request of Kubo that searches for the block.
     pub(super) fn repeat(&self) {
-        self.blocks.store(0, Ordering::Relaxed);
-        self.repetitions.notify_waiters();
+        if !self.is_whole.load(Ordering::Relaxed) {
+            self.blocks.store(0, Ordering::Relaxed);
+            self.repetitions.notify_waiters();
+        }
     }
 
     /// Awaits a request to the node, and also the latest repetition, for which `request` gets `true`.
@@ -59,7 +61,7 @@ impl ReceivedContent {
     /// The first request stays, because it keeps a garbage collection of Kubo from the blocks.
     ///
     /// Kubo removes a pin before it pins the CID again, so the end of one request can leave no pin although the other
-    /// one has succeeded. After a repetition, only `is_pinned` counts.
+    /// one has succeeded. After a repetition, only `is_pinned` counts, which waits for the end of dropped requests.
     pub(super) async fn repeating<F, P>(
         &self,
         request: impl Fn(bool) -> F,
@@ -174,7 +176,13 @@ mod tests {
             }
             Ok(())
         };
-        let repeat = sleep(Duration::from_millis(500)).map(|()| received.repeat());
+        // The second call comes after a request has succeeded.
+        let repeat = async {
+            for pause in [500, 4000] {
+                sleep(Duration::from_millis(pause)).await;
+                received.repeat();
+            }
+        };
         let (result, ()) = tokio::join!(received.repeating(request, || ready(Ok(true))), repeat);
         assert_eq!((result, started_at.elapsed().as_secs()), (Ok(()), 10));
         assert_eq!(received.blocks(), 109);

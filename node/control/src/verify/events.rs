@@ -12,6 +12,7 @@ use ipfs_cluster_protocol::{
     id::PeerId,
     rpc::{DamageEvent, RpcRequest},
 };
+use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, broadcast::error::RecvError},
@@ -71,6 +72,13 @@ pub(super) async fn follow_blocks(cluster: &Cluster) {
     loop {
         let (is_repaired, detail) = match blocks.recv().await {
             Ok(BlockEvent::Corrupt(cid)) => (false, format!("block {cid} is corrupt")),
+            Ok(BlockEvent::KeptCorrupt(cid)) => {
+                tracing::error!(%cid, "IPFS node has corrupt block");
+                cluster.ledger().set_corrupt(wall_clock());
+                cluster.verifier().passes.set_suspect();
+                cluster.report_damage();
+                (false, format!("block {cid} is corrupt"))
+            }
             Ok(BlockEvent::Replaced(cid)) => (true, format!("block {cid} is replaced")),
             Ok(_) | Err(RecvError::Lagged(_)) => continue,
             Err(RecvError::Closed) => return pending().await,

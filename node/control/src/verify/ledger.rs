@@ -18,7 +18,9 @@ use ipfs_cluster_protocol::{
     id::{Cid, PinSeq},
     pin::{PinSpec, PinType},
     rpc::DamageEvent,
+    time::Timestamp,
 };
+use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 use roaring::RoaringTreemap;
 use tokio::{sync::Notify, time::Instant};
@@ -62,6 +64,8 @@ struct Sets {
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
     lost_blocks: LinkedHashMap<PinSeq, Cid>,
+    /// Time at which a read found a corrupt block of an unknown copy, until a later pass has read all copies.
+    corrupt_at: Option<Timestamp>,
     /// Copies that were pinned by their difference to a CID, with the time.
     updates: LinkedHashMap<PinSeq, (Cid, Instant)>,
 }
@@ -195,7 +199,23 @@ impl CopyLedger {
     }
 
     pub(crate) fn has_damage(&self) -> bool {
-        !self.sets.lock().damaged.is_empty()
+        let sets = self.sets.lock();
+        !sets.damaged.is_empty() || sets.corrupt_at.is_some()
+    }
+
+    /// Returns when a read found a corrupt block that may belong to any copy.
+    pub(crate) fn corrupt_at(&self) -> Option<Timestamp> {
+        self.sets.lock().corrupt_at
+    }
+
+    pub(super) fn set_corrupt(&self, at: Timestamp) {
+        self.sets.lock().corrupt_at = Some(at);
+    }
+
+    /// Records that all damage before this time has its copy. A time in the future results from a wrong clock.
+    pub(super) fn set_located(&self, before: Timestamp) {
+        let is_located = |at: &mut Timestamp| *at <= before || *at > wall_clock();
+        self.sets.lock().corrupt_at.take_if(is_located);
     }
 
     /// Returns the first damaged copies.

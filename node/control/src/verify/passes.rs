@@ -103,6 +103,8 @@ pub(super) struct Saved {
     damaged: Vec<u64>,
     #[serde(default)]
     repairs: Repairs,
+    #[serde(default)]
+    corrupt_at: Option<Timestamp>,
 }
 
 #[derive(Debug)]
@@ -202,6 +204,9 @@ impl Passes {
             SavedFile::<Saved>::open(settings.file.clone(), "verify", env).await;
         let damaged = saved.damaged.into_iter().collect();
         cluster.ledger().add_damaged(&damaged);
+        if let Some(at) = saved.corrupt_at {
+            cluster.ledger().set_corrupt(at);
+        }
         saved.times.is_suspect |= *cluster.ipfs().damage_reports().borrow() > 0;
         saved.times.first_start.get_or_insert_with(wall_clock);
         let entries = saved.passes.into_iter().map(|record| {
@@ -222,6 +227,7 @@ impl Passes {
     /// Schedules a pass, because damage may concern any copy.
     pub(crate) fn set_suspect(&self) {
         let _ = self.with(|state| state.times.is_suspect = true);
+        self.changed.notify_one();
     }
 
     fn report_repairs(&self, cluster: &Cluster) {
@@ -315,7 +321,7 @@ impl Passes {
         Ok(())
     }
 
-    fn finish(&self, pass: &Pass, has_read_all: bool, damage_reports: u64) {
+    fn finish(&self, cluster: &Cluster, pass: &Pass, has_read_all: bool) {
         let PassRecord {
             selection,
             started_at,
@@ -324,9 +330,12 @@ impl Passes {
         } = pass.snapshot();
         if has_read_all {
             let _ = self.with(|state| state.set_verified(started_at));
+            cluster.ledger().set_located(started_at);
+            cluster.report_damage();
         }
         if selection.is_empty() {
-            let _ = self.with(|state| state.damage_reports = damage_reports);
+            let reports = *cluster.ipfs().damage_reports().borrow();
+            let _ = self.with(|state| state.damage_reports = reports);
         }
         pass.set_state(VerifyState::Done, "");
         let (copies, bytes) = (report.copies, report.bytes);
@@ -390,6 +399,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
                 repairs: state.repairs,
                 passes: state.entries.iter().map(|e| e.pass.snapshot()).collect(),
                 damaged: cluster.ledger().damaged(SAVED_DAMAGED_MAX),
+                corrupt_at: cluster.ledger().corrupt_at(),
             });
             if let Ok(saved) = saved {
                 file.save(saved).await;
@@ -403,8 +413,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
                 let pass = entry.pass.clone();
                 let (run, abort) = abortable(async move {
                     let has_read_all = pass.run(cluster, settings, rate).await;
-                    let reports = *cluster.ipfs().damage_reports().borrow();
-                    passes.finish(&pass, has_read_all, reports);
+                    passes.finish(cluster, &pass, has_read_all);
                 });
                 entry.abort = Some(abort);
                 running.push(run.boxed());

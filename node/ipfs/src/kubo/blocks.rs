@@ -19,7 +19,7 @@ use ipfs_cluster_runtime::http::full_body;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::{Kubo, integrity::state_in_error, rpc::Command};
+use super::{Kubo, corrupt::corrupt_error, integrity::state_in_error, rpc::Command};
 use crate::{BlockSource, IpfsError, Upload, denylist::Subject, integrity::BlockState};
 
 /// Size in bytes of the blocks in a `block/put`, above which no further block is added.
@@ -27,10 +27,6 @@ const BLOCK_PUT_BYTES_MAX: usize = 2 * BLOCK_BYTES_MAX;
 
 /// Number of uploaded blocks that are read back concurrently.
 const CONCURRENT_CHECKS: usize = 8;
-
-/// End of the error for a corrupt block.
-#[doc(hidden)]
-pub const CORRUPT_IN_KUBO: &str = "on the Kubo node of this peer; use another peer, or let the operator run `ipfs-cluster-ctl verify`";
 
 /// Line of `block/put`.
 #[derive(Deserialize)]
@@ -101,23 +97,10 @@ impl Upload for Kubo {
 #[async_trait]
 impl BlockSource for Kubo {
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
-        self.denylist.check_cid(cid)?;
-        if let Some(data) = inline_data(cid) {
-            return Ok(Bytes::copy_from_slice(data));
-        }
-        let timeout = self.timeouts.request;
-        let command = self.read_command("block/get", cid);
-        let response = self.rpc.post(command, timeout).await;
-        let response = response.map_err(|error| match state_in_error(&error) {
-            Some(BlockState::Corrupt) => corrupt(*cid),
-            _ => error,
-        })?;
-        let block = response.bytes(BLOCK_BYTES_MAX, timeout).await?;
-        match verify(cid, &block) {
-            Ok(()) => Ok(block),
-            Err(VerifyError::Mismatch(_)) => Err(corrupt(*cid)),
-            Err(error) => Err(error.into()),
-        }
+        self.fetch_block(cid).await?.ok_or_else(|| {
+            self.corrupt.report(*cid);
+            corrupt_error(*cid)
+        })
     }
 
     fn check_path(&self, path: &ContentPath) -> Result<(), IpfsError> {
@@ -136,11 +119,30 @@ impl BlockSource for Kubo {
     }
 }
 
-fn corrupt(cid: Cid) -> IpfsError {
-    IpfsError::Rejected(format!("{} {CORRUPT_IN_KUBO}", VerifyError::Mismatch(cid)))
-}
-
 impl Kubo {
+    /// Returns a block, or `None` if it is corrupt.
+    pub(super) async fn fetch_block(&self, cid: &Cid) -> Result<Option<Bytes>, IpfsError> {
+        self.denylist.check_cid(cid)?;
+        if let Some(data) = inline_data(cid) {
+            return Ok(Some(Bytes::copy_from_slice(data)));
+        }
+        let timeout = self.timeouts.request;
+        let command = self.read_command("block/get", cid);
+        let response = match self.rpc.post(command, timeout).await {
+            Err(error) if state_in_error(&error) == Some(BlockState::Corrupt) => return Ok(None),
+            response => response?,
+        };
+        let block = response.bytes(BLOCK_BYTES_MAX, timeout).await?;
+        match verify(cid, &block) {
+            Ok(()) => {
+                self.corrupt.set_whole(cid);
+                Ok(Some(block))
+            }
+            Err(VerifyError::Mismatch(_)) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
     pub(super) async fn send_blocks(&self, blocks: &[Block]) -> Result<(), IpfsError> {
         let mut rest = blocks;
         while let Some(first) = rest.first() {

@@ -16,12 +16,15 @@ use ipfs_cluster_protocol::{
 };
 use serde::{Deserialize, de::IgnoredAny};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::broadcast,
+    time::{Instant, timeout},
+};
 
 use super::{Kubo, rpc::Command};
 use crate::{
-    BlockSource, IpfsError,
-    integrity::{BlockState, StoredBlocks},
+    IpfsError,
+    integrity::{BlockEvent, BlockState, StoredBlocks},
 };
 
 /// Number of concurrent requests for one read.
@@ -48,13 +51,19 @@ impl StoredBlocks for Kubo {
     }
 
     async fn fetch(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
-        let fetched = self.get(cid).await;
-        if fetched.is_err() && self.read_stored(cid).await? == BlockState::Corrupt {
-            return Err(IpfsError::rejected(
+        let is_corrupt =
+            async || Ok::<_, IpfsError>(self.read_stored(cid).await? == BlockState::Corrupt);
+        match self.fetch_block(cid).await {
+            Ok(Some(block)) => Ok(block),
+            Err(error) if !is_corrupt().await? => Err(error),
+            _ => Err(IpfsError::rejected(
                 "Kubo keeps it until an upload, a `verify` with another copy, or `ipfs repo verify --drop`",
-            ));
+            )),
         }
-        fetched
+    }
+
+    fn events(&self) -> broadcast::Receiver<BlockEvent> {
+        self.corrupt.events.subscribe()
     }
 
     async fn foreign_links(&self, cid: &Cid) -> Result<Vec<Cid>, IpfsError> {
@@ -146,7 +155,11 @@ impl Kubo {
         match self.rpc.post(command, timeout).await {
             Ok(response) => {
                 let data = response.bytes(BLOCK_BYTES_MAX, timeout).await?;
-                Ok(BlockState::of(cid, data))
+                let state = BlockState::of(cid, data);
+                if state != BlockState::Corrupt {
+                    self.corrupt.set_whole(cid);
+                }
+                Ok(state)
             }
             Err(error) => state_in_error(&error).ok_or(error),
         }

@@ -10,7 +10,11 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{Kubo, PinLsResponse, mode_name, parse_pin_line, rpc::Command};
+use super::{
+    Kubo,
+    pins::{PinLsResponse, mode_name, parse_pin_line},
+    rpc::Command,
+};
 use crate::{
     BlockSource, IpfsError, IpfsNode, IpfsStream, NodePinRequest, OwnData,
     integrity::{BlockState, StoredBlocks},

@@ -1,13 +1,16 @@
 //! IPFS node behind the RPC of Kubo (`/api/v0`): Kubo or a compatible program, such as js-ipfs.
 //!
-//! `rpc` sends a command and reads the response, and `blocks` uploads and reads blocks. This
-//! module handles the pins, and the identity, size and connections of the node.
+//! `rpc` sends a command and reads the response, and `blocks` uploads and reads blocks, and `pins` adds and lists pins.
+//! This module handles the identity, size and connections of the node.
 
+mod abandoned;
 mod blocks;
 mod capacity;
+mod corrupt;
 mod integrity;
 mod inventory;
 mod paths;
+mod pins;
 mod records;
 mod rpc;
 #[cfg(test)]
@@ -15,7 +18,6 @@ mod tests;
 mod write_check;
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
@@ -35,7 +37,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, de};
 use tokio::{sync::OnceCell, time::Instant};
 
-use self::rpc::{Command, JsonLines, RpcClient};
+use self::rpc::{Command, RpcClient};
 use super::{
     BlockSource, GcEvent, IpfsError, IpfsNode, IpfsStream, NodeInfo, NodePinRequest, PinProgress,
     RepoStat, Upload,
@@ -44,14 +46,11 @@ use super::{
     read,
 };
 
-pub use self::{blocks::CORRUPT_IN_KUBO, inventory::NetworkUse, rpc::RequestDurations};
-
-/// Maximum length of a pin name in Kubo, in bytes.
-const IPFS_PIN_NAME_BYTES_MAX: usize = 255;
-
-/// Time without a new block after which a pin gives way to a later garbage collection. Kubo starts a collection only
-/// after its running pins, and lets all new ones wait for it.
-const PIN_BEFORE_GC_TIMEOUT: Duration = Duration::from_secs(10);
+pub use self::{
+    corrupt::{CORRUPT_IN_KUBO, CorruptBlocks},
+    inventory::NetworkUse,
+    rpc::RequestDurations,
+};
 
 /// Timeouts of the requests to Kubo.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,6 +91,8 @@ pub struct Kubo {
     discarding: Arc<tokio::sync::Mutex<()>>,
     /// Start of the latest garbage collection, until Kubo responds to it.
     gc_started_at: Arc<Mutex<Weak<Instant>>>,
+    abandoned: Arc<abandoned::AbandonedPins>,
+    corrupt: CorruptBlocks,
     write_check: Arc<write_check::WriteCheck>,
     denylist: Denylist,
 }
@@ -145,29 +146,6 @@ struct IpldLink {
     cid: Cid,
 }
 
-/// Line of `pin/add`. Kubo sends `{}` or a progress every half second, and `Pins` at the end.
-#[derive(Deserialize)]
-struct PinAddLine {
-    #[serde(rename = "Progress")]
-    progress: Option<u64>,
-    #[serde(rename = "Bytes")]
-    bytes: Option<u64>,
-    #[serde(rename = "Pins")]
-    pins: Option<Vec<String>>,
-}
-
-/// Line of `pin/ls`: one pin, or all pins if the node does not stream.
-#[derive(Deserialize)]
-struct PinLsResponse {
-    #[serde(rename = "Cid")]
-    cid: Option<String>,
-    /// Only present if requested.
-    #[serde(rename = "Name", default)]
-    name: String,
-    #[serde(rename = "Keys", default)]
-    keys: BTreeMap<String, de::IgnoredAny>,
-}
-
 /// Reads an integer, a number above `u64::MAX`, or the string of js-ipfs.
 fn lenient_u64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     #[derive(Deserialize)]
@@ -182,43 +160,6 @@ fn lenient_u64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Err
         // The cast saturates.
         LenientU64::Float(n) => Ok(n as u64),
         LenientU64::Text(text) => text.parse().map_err(de::Error::custom),
-    }
-}
-
-fn version_supports_pin_names(version: &str) -> bool {
-    let mut numbers = version.split('.').map(str::parse::<u32>);
-    match (numbers.next(), numbers.next()) {
-        (Some(Ok(0)), Some(Ok(minor))) => minor >= 26,
-        (Some(Ok(major)), _) => major >= 1,
-        _ => false,
-    }
-}
-
-/// Returns the part of a pin name that Kubo can store.
-fn truncated_name(name: &str) -> &str {
-    &name[..name.floor_char_boundary(IPFS_PIN_NAME_BYTES_MAX)]
-}
-
-fn mode_name(mode: PinMode) -> &'static str {
-    match mode {
-        PinMode::Recursive => "recursive",
-        PinMode::Direct => "direct",
-    }
-}
-
-fn parse_pin_line(line: PinLsResponse, mode: PinMode) -> Result<Vec<(Cid, PinMode)>, IpfsError> {
-    let cids = line.cid.into_iter().chain(line.keys.into_keys());
-    let pins = cids.map(|cid| Ok((cid.parse::<Cid>()?, mode)));
-    let pins: Result<_, ipfs_cluster_protocol::id::IdError> = pins.collect();
-    pins.map_err(|e| IpfsError::Rejected(format!("invalid CID in pin list of IPFS node: {e}")))
-}
-
-/// Converts the error of a pin. Even if its message contains "not pinned", the reason is another
-/// one.
-fn pin_error(error: IpfsError) -> IpfsError {
-    match error {
-        IpfsError::NotPinned => IpfsError::rejected("pin: not pinned"),
-        other => other,
     }
 }
 
@@ -241,6 +182,8 @@ impl Kubo {
             reads_offline: false,
             discarding: Arc::default(),
             gc_started_at: Arc::default(),
+            abandoned: Arc::default(),
+            corrupt: CorruptBlocks::default(),
             write_check: Arc::default(),
             denylist: Denylist::default(),
         }
@@ -250,6 +193,13 @@ impl Kubo {
     #[must_use]
     pub fn with_denylist(self, denylist: Denylist) -> Self {
         Self { denylist, ..self }
+    }
+
+    /// Reports corrupt blocks in the place of another client of the node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_corrupt_blocks(self, corrupt: CorruptBlocks) -> Self {
+        Self { corrupt, ..self }
     }
 
     /// Returns a client whose reads fail at a missing block if this is set.
@@ -275,162 +225,6 @@ impl Kubo {
     #[must_use]
     pub fn request_durations(&self) -> &RequestDurations {
         self.rpc.durations()
-    }
-
-    /// Returns whether pins can have names, as in Kubo since version 0.26. The last version of
-    /// js-ipfs is 0.18.
-    async fn supports_pin_names(&self) -> bool {
-        let check = async || {
-            let version = self.version().await?;
-            Ok::<_, IpfsError>(version_supports_pin_names(&version))
-        };
-        // After an error, the next pin repeats the request.
-        let supported = self.pin_names_supported.get_or_try_init(check).await;
-        supported.is_ok_and(|supported| *supported)
-    }
-
-    async fn add_pin(
-        &self,
-        request: &NodePinRequest,
-        progress: &mut (dyn FnMut(PinProgress) + Send),
-    ) -> Result<(), IpfsError> {
-        let mut command = Command::new("pin/add")
-            .with_argument("arg", request.cid)
-            .with_argument("recursive", request.mode == PinMode::Recursive)
-            .with_argument("progress", true);
-        if !request.name.is_empty() && self.supports_pin_names().await {
-            command = command.with_argument("name", truncated_name(&request.name));
-        }
-        // A node without progress (js-ipfs) responds when the pin is complete.
-        let started_at = Instant::now();
-        let deadline = started_at + self.timeouts.pin;
-        let response = match self.rpc.post(command, self.timeouts.pin).await {
-            Err(_) if Instant::now() >= deadline => {
-                return Err(IpfsError::Stalled(self.timeouts.pin));
-            }
-            response => self.write_check.observe(response).map_err(pin_error)?,
-        };
-        let pinned = self
-            .wait_for_pin(response.lines(), started_at, progress)
-            .await;
-        self.write_check.observe(pinned).map_err(pin_error)
-    }
-
-    /// Waits until a pin is complete, or until its progress stalls.
-    async fn wait_for_pin(
-        &self,
-        mut lines: JsonLines,
-        started_at: Instant,
-        progress: &mut (dyn FnMut(PinProgress) + Send),
-    ) -> Result<(), IpfsError> {
-        let mut seen = PinProgress::default();
-        let mut done = false;
-        let mut last_progress = Instant::now();
-        loop {
-            let deadline = last_progress + self.timeouts.pin;
-            let limit = match self.gc_started_at.lock().upgrade() {
-                Some(gc) if *gc > started_at => self.timeouts.pin.min(PIN_BEFORE_GC_TIMEOUT),
-                _ => self.timeouts.pin,
-            };
-            let line = match lines.next::<PinAddLine>(deadline).await {
-                Err(_) if Instant::now() >= deadline => {
-                    return Err(IpfsError::Stalled(self.timeouts.pin));
-                }
-                line => line?,
-            };
-            let Some(line) = line else { break };
-            done |= line.pins.is_some();
-            let blocks = line.progress.unwrap_or(seen.blocks);
-            let bytes = line.bytes.unwrap_or(seen.bytes);
-            if (blocks, bytes) != (seen.blocks, seen.bytes) {
-                seen = PinProgress { blocks, bytes };
-                last_progress = Instant::now();
-                progress(seen);
-            } else if !done && last_progress.elapsed() >= limit {
-                return Err(IpfsError::Stalled(limit));
-            }
-        }
-        if done {
-            Ok(())
-        } else {
-            let text = "the IPFS node ended the pin without a result";
-            Err(IpfsError::Unreachable(text.into()))
-        }
-    }
-
-    /// Creates a pin with `pin/update`, which is faster if a previous version is pinned. Returns
-    /// whether the pin is complete.
-    async fn update_pin(&self, request: &NodePinRequest) -> bool {
-        let Some(from) = request.update_from else {
-            return false;
-        };
-        let Ok(Some(old_name)) = self.pin_name(from, PinMode::Recursive, true).await else {
-            return false;
-        };
-        let command = Command::new("pin/update")
-            .with_argument("arg", from)
-            .with_argument("arg", request.cid)
-            .with_argument("unpin", false);
-        // The command reports no progress, so it has a fixed timeout.
-        let updated = self
-            .rpc
-            .post_json::<de::IgnoredAny>(command, self.timeouts.request);
-        match updated.await {
-            // The new pin has the name of the old one, which `pin/add` can change.
-            Ok(_) => old_name == truncated_name(&request.name) || !self.supports_pin_names().await,
-            Err(error) => {
-                tracing::debug!(cid = %request.cid, %from, %error, "failed to update pin, using pin/add");
-                false
-            }
-        }
-    }
-
-    /// Returns the name of a pin of one mode, or `None` if there is no pin. The name is empty unless
-    /// `with_name` is set. A request for all modes would also search for indirect pins, in every DAG.
-    async fn pin_name(
-        &self,
-        cid: Cid,
-        mode: PinMode,
-        with_name: bool,
-    ) -> Result<Option<String>, IpfsError> {
-        let mut command = Command::new("pin/ls")
-            .with_argument("stream", true)
-            .with_argument("arg", cid)
-            .with_argument("type", mode_name(mode));
-        if with_name {
-            command = command.with_argument("names", true);
-        }
-        let deadline = Instant::now() + self.timeouts.request;
-        let response = match self.rpc.post(command, self.timeouts.request).await {
-            Err(IpfsError::NotPinned) => return Ok(None),
-            response => response?,
-        };
-        let mut lines = response.lines();
-        loop {
-            match lines.next::<PinLsResponse>(deadline).await {
-                Err(IpfsError::NotPinned) | Ok(None) => return Ok(None),
-                Ok(Some(line)) if line.cid.is_some() || !line.keys.is_empty() => {
-                    return Ok(Some(line.name));
-                }
-                Ok(Some(_)) => {}
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    async fn pins_of_mode(&self, mode: PinMode) -> Result<IpfsStream<(Cid, PinMode)>, IpfsError> {
-        let timeout = self.timeouts.request;
-        let command = Command::new("pin/ls")
-            .with_argument("stream", true)
-            .with_argument("type", mode_name(mode));
-        let lines = self.rpc.post(command, timeout).await?.lines();
-        let pages = stream::try_unfold(lines, move |mut lines| async move {
-            let line = lines.next(Instant::now() + timeout).await?;
-            let pins = line.map(|line| parse_pin_line(line, mode)).transpose()?;
-            let pins = pins.map(|pins| stream::iter(pins.into_iter().map(Ok)));
-            Ok::<_, IpfsError>(pins.map(|pins| (pins, lines)))
-        });
-        Ok(pages.try_flatten().boxed())
     }
 }
 
@@ -465,13 +259,16 @@ impl IpfsNode for Kubo {
         mut progress: Box<dyn FnMut(PinProgress) + Send>,
     ) -> Result<(), IpfsError> {
         self.denylist.check_cid(&request.cid)?;
-        if request.mode == PinMode::Recursive && self.update_pin(&request).await {
-            return Ok(());
+        self.wait_for_abandoned(request.cid).await?;
+        if request.mode != PinMode::Recursive || !self.update_pin(&request).await {
+            self.add_pin(&request, &mut progress).await?;
         }
-        self.add_pin(&request, &mut progress).await
+        self.corrupt.forget_all();
+        Ok(())
     }
 
     async fn unpin(&self, cid: Cid) -> Result<(), IpfsError> {
+        self.wait_for_abandoned(cid).await?;
         let command = Command::new("pin/rm").with_argument("arg", cid);
         let _: de::IgnoredAny = self.rpc.post_json(command, self.timeouts.unpin).await?;
         Ok(())
@@ -482,6 +279,7 @@ impl IpfsNode for Kubo {
     }
 
     async fn pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
+        self.wait_for_abandoned(cid).await?;
         for mode in [PinMode::Recursive, PinMode::Direct] {
             if self.pin_name(cid, mode, false).await?.is_some() {
                 return Ok(Some(mode));
@@ -570,6 +368,10 @@ impl IpfsNode for Kubo {
 
     fn stored_blocks(&self) -> Arc<dyn StoredBlocks> {
         Arc::new(self.clone())
+    }
+
+    fn corrupt_blocks(&self) -> CorruptBlocks {
+        self.corrupt.clone()
     }
 
     async fn own_data(&self) -> Result<crate::OwnData, IpfsError> {

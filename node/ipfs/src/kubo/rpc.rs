@@ -42,17 +42,29 @@ const QUERY_SAFE: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'~');
 
+/// Option that Kubo ignores, but shows in its list of requests.
+pub(super) const TAG_OPTION: &str = "cluster-request";
+
 /// Command with its arguments, as in a URL after `/api/v0/`.
 #[derive(Debug, Clone)]
 pub(super) struct Command {
     path: String,
+    /// End of the URL that errors leave out.
+    tag: String,
 }
 
 impl Command {
     pub(super) fn new(command: &str) -> Self {
         Self {
             path: command.to_string(),
+            tag: String::new(),
         }
+    }
+
+    /// Adds [`TAG_OPTION`] to a command with arguments.
+    pub(super) fn with_tag(self, tag: u64) -> Self {
+        let tag = format!("&{TAG_OPTION}={tag}");
+        Self { tag, ..self }
     }
 
     pub(super) fn with_argument(mut self, key: &str, value: impl ToString) -> Self {
@@ -126,7 +138,7 @@ impl RpcClient {
         body: Body,
         timeout: Duration,
     ) -> Result<RpcResponse, IpfsError> {
-        let mut request = Request::post(format!("/api/v0/{}", command.path));
+        let mut request = Request::post(format!("/api/v0/{}{}", command.path, command.tag));
         if let Some(content_type) = content_type {
             request = request.header(header::CONTENT_TYPE, content_type);
         }

@@ -13,8 +13,8 @@ use ipfs_cluster_tests::stubs::http_server::{
 };
 use serde::Deserialize;
 
-use super::*;
-use crate::{SharedIpfs, connect_origins};
+use super::{pins::version_supports_pin_names, rpc::TAG_OPTION, *};
+use crate::{SharedIpfs, connect_origins, integrity::BlockEvent};
 
 #[derive(Deserialize, Clone)]
 struct Exchange {
@@ -59,6 +59,15 @@ fn kubo(server: &Arc<ScriptedServer>) -> Kubo {
 
 fn scripted_kubo(steps: impl Fn(&ReceivedRequest) -> Vec<Step> + Send + Sync + 'static) -> Kubo {
     kubo(&ScriptedServer::new(steps))
+}
+
+/// Returns the targets of the requests without their tags.
+fn untagged(server: &ScriptedServer) -> Vec<String> {
+    let (mut targets, tag) = (server.targets(), format!("&{TAG_OPTION}="));
+    for target in &mut targets {
+        target.truncate(target.find(&tag).unwrap_or(target.len()));
+    }
+    targets
 }
 
 const ROOT: &str = "bafybeicne2gcifarvdv5xrwynke37bhiuf6zdtbcd6xodfuifbeldhth4u";
@@ -184,7 +193,7 @@ async fn pin_add_reports_progress() {
         }]
     );
     let add = format!("pin/add?arg={ROOT}&recursive=true&progress=true");
-    assert_eq!(server.targets(), [add]);
+    assert_eq!(untagged(&server), [add]);
 }
 
 #[tokio::test]
@@ -202,7 +211,7 @@ async fn pin_name_is_sent_only_if_supported() {
             pin(&kubo, request).await.0.unwrap();
         }
         let add = format!("pin/add?arg={ROOT}&recursive=false&progress=true{expected}");
-        let targets = server.targets();
+        let targets = untagged(&server);
         assert_eq!(
             targets.iter().filter(|t| **t == add).count(),
             2,
@@ -357,7 +366,7 @@ async fn updated_pin_gets_new_name() {
             ..NodePinRequest::new(cid(ROOT), PinMode::Recursive, name)
         };
         pin(&kubo(&server), wanted).await.0.unwrap();
-        let last = server.targets().pop().unwrap();
+        let last = untagged(&server).pop().unwrap();
         assert_eq!(last.starts_with("pin/add"), is_renamed, "{last}");
         assert_eq!(last.ends_with("name=new"), name == "new", "{last}");
     }
@@ -680,6 +689,82 @@ async fn corrupt_directory_fails_its_paths() {
         let error = node.resolve(path).await.unwrap_err().to_string();
         assert!(error.contains("does not match its hash"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn corrupt_block_is_reported_once_for_each_pin() {
+    let server = replay(&[
+        ("pin/add", "pin-add-progress-local"),
+        ("block/get", "block-get"),
+    ]);
+    let node = kubo(&server);
+    let other = kubo(&server).with_corrupt_blocks(node.corrupt_blocks());
+    let mut events = node.events();
+    for _ in 0..2 {
+        for reader in [&other, &node] {
+            reader.get(&cid(ROOT)).await.unwrap_err();
+        }
+        assert_eq!(events.try_recv(), Ok(BlockEvent::KeptCorrupt(cid(ROOT))));
+        assert!(events.is_empty());
+        pin(&node, request(PinMode::Recursive)).await.0.unwrap();
+    }
+}
+
+/// Returns a node that notices the end of its first `pin/add` only after this number of queries.
+fn slow_to_cancel(queries: usize) -> Arc<ScriptedServer> {
+    let state = Mutex::new((None, queries));
+    ScriptedServer::new(move |got| {
+        let (tag, left) = &mut *state.lock().unwrap();
+        match got.target.split('?').next().unwrap() {
+            "/api/v0/pin/add" if tag.is_none() => {
+                *tag = got.target.rsplit('=').next().map(str::to_owned);
+                vec![chunked_head(200), Step::Wait(Duration::from_secs(3600))]
+            }
+            "/api/v0/pin/add" => recorded("pin-add-progress-local"),
+            "/api/v0/diag/cmds" => {
+                let requests = serde_json::json!([
+                    {"Active": true, "Options": {TAG_OPTION: "7"}},
+                    {"Active": *left > 0, "Options": {TAG_OPTION: tag}},
+                ]);
+                *left = left.saturating_sub(1);
+                plain(200, &requests.to_string())
+            }
+            "/api/v0/pin/ls" => recorded("pin-ls-arg-stream"),
+            _ => plain(200, "{}"),
+        }
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn pin_is_untouched_until_an_abandoned_request_has_ended() {
+    for next in ["pin/add", "pin/ls", "pin/rm"] {
+        let server = slow_to_cancel(2);
+        let node = kubo(&server);
+        let first = pin(&node, request(PinMode::Recursive));
+        let dropped = tokio::time::timeout(Duration::from_secs(1), first).await;
+        assert!(dropped.is_err());
+        for _ in 0..2 {
+            match next {
+                "pin/add" => pin(&node, request(PinMode::Recursive)).await.0.unwrap(),
+                "pin/ls" => drop(node.pin_mode(cid(ROOT)).await.unwrap()),
+                _ => node.unpin(cid(ROOT)).await.unwrap(),
+            }
+        }
+        let targets = server.targets();
+        let commands = Vec::from_iter(targets.iter().filter_map(|t| t.split('?').next()));
+        let list = "diag/cmds";
+        assert_eq!(commands, ["pin/add", list, list, list, next, next]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_request_without_an_end_blocks_only_its_pin() {
+    let node = kubo(&slow_to_cancel(usize::MAX));
+    let stalled = pin(&node, request(PinMode::Recursive)).await.0;
+    assert!(matches!(stalled, Err(IpfsError::Stalled(_))), "{stalled:?}");
+    let error = node.pin_mode(cid(ROOT)).await.unwrap_err().to_string();
+    assert!(error.contains("canceled `pin add`"), "{error}");
+    node.pin_mode(cid(OTHER)).await.unwrap();
 }
 
 #[test]

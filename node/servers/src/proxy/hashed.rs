@@ -15,7 +15,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use ipfs_cluster_ipfs::{
     IpfsError, IpfsStream,
-    kubo::{Kubo, KuboTimeouts},
+    kubo::{CorruptBlocks, Kubo, KuboTimeouts},
 };
 use ipfs_cluster_protocol::api::{
     json,
@@ -39,13 +39,20 @@ const SILENCE_MAX: Duration = Duration::from_millis(500);
 const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads of one Kubo node.
-#[derive(Default)]
 pub(super) struct HashedReads {
+    corrupt: CorruptBlocks,
     /// Has its own connections, because each response that waits for a repeated read occupies one.
     kubo: OnceLock<Kubo>,
 }
 
 impl HashedReads {
+    pub(super) fn new(corrupt: CorruptBlocks) -> Self {
+        Self {
+            corrupt,
+            kubo: OnceLock::new(),
+        }
+    }
+
     /// Returns the response of Kubo to any request.
     pub(super) async fn forward(
         &self,
@@ -64,6 +71,7 @@ impl HashedReads {
                 client.with_own_connections(RepeatedRead::REQUESTS_MAX),
                 timeouts,
             )
+            .with_corrupt_blocks(self.corrupt.clone())
         });
         let (head, body) = request.into_parts();
         let (copy, body) = copy_body(&head, body).await?;

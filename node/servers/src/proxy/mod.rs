@@ -129,10 +129,10 @@ pub(super) fn filter(
             .access
             .known_hosts(&config.listen, &config.allowed_hosts),
         cors,
+        reads: HashedReads::new(cluster.ipfs().corrupt_blocks()),
         cluster,
         node_headers: NodeHeaders::new(config),
         node: config.node.clone(),
-        reads: HashedReads::default(),
     });
     let filter = request().and(ipfs_rpc::command());
     let filter = filter.and(warp::ext::optional::<Caller>());

@@ -312,7 +312,7 @@ impl Cluster {
             .is_some_and(|(codes, quorum)| quorum && codes.iter().any(is_starting));
         let is_whole = |(codes, _): (Vec<_>, _)| !codes.contains(&ProblemCode::ContentLost);
         let has_new_damage =
-            self.0.ipfs.has_found_damage() && self.latest_problems().is_some_and(is_whole);
+            self.damage_problem().is_some() && self.latest_problems().is_some_and(is_whole);
         match self.probe_members().await || is_counted || was_starting || has_new_damage {
             true => self.observe(Duration::ZERO).await,
             false => self.observe(OBSERVATION_AGE_MAX).await,

@@ -110,18 +110,33 @@ impl Cluster {
     }
 
     /// Reports damage of the store from its discovery on. The status of its pins follows only after a check of all.
-    pub(super) fn report_damage(&self) {
-        let name = &self.0.settings.peer_name;
-        let problem = self.0.ipfs.has_found_damage().then(|| {
-            OwnProblem::new(
-                Severity::Warning,
-                format!("{name} may have lost content, and checks its pins"),
-                format!("wait before you stop another peer, and check the disk of {name}"),
-            )
-        });
+    pub(crate) fn report_damage(&self) {
+        let problem = self.damage_problem();
         self.0
             .monitor
             .report_problem(ProblemCode::ContentLost, problem);
+    }
+
+    pub(super) fn damage_problem(&self) -> Option<OwnProblem> {
+        let name = &self.0.settings.peer_name;
+        let (text, step) = if self.ledger().corrupt_at().is_some() {
+            (
+                "has a corrupt block, and has not verified all of its copies since",
+                "run `ipfs-cluster-ctl verify --wait`",
+            )
+        } else if self.0.ipfs.has_found_damage() {
+            (
+                "may have lost content, and checks its pins",
+                "wait before you stop another peer",
+            )
+        } else {
+            return None;
+        };
+        Some(OwnProblem::new(
+            Severity::Warning,
+            format!("{name} {text}"),
+            format!("{step}, and check the disk of {name}"),
+        ))
     }
 
     /// Compares all pins with a node that has returned or changed its ID, because it may be empty.
