@@ -36,6 +36,8 @@ use crate::{
 pub(crate) const REPLACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of blocks in one read.
 pub(crate) const BATCH_BLOCKS_MAX: usize = 64;
+/// Maximum number of events that wait for a reader.
+pub(crate) const QUEUED_EVENTS_MAX: usize = 256;
 /// Number of concurrent reads of one pin.
 const CONCURRENT_READS: usize = 2;
 /// Number of lost blocks after which a walk fetches no further ones. Each attempt takes

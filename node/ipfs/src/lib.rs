@@ -49,7 +49,10 @@ use ipfs_cluster_protocol::{
     pin::PinMode,
     rpc::PinAnnouncement,
 };
-use tokio::{sync::watch, task::JoinSet};
+use tokio::{
+    sync::{broadcast, watch},
+    task::JoinSet,
+};
 
 pub use self::capacity::Capacity;
 use self::{
@@ -348,10 +351,10 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         watch::channel(0).1
     }
 
-    /// Returns the place in which a further client of Kubo reports corrupt blocks.
+    /// Returns the channel in which a further client of Kubo reports corrupt blocks.
     #[doc(hidden)]
-    fn corrupt_blocks(&self) -> kubo::CorruptBlocks {
-        kubo::CorruptBlocks::default()
+    fn block_events(&self) -> broadcast::Sender<integrity::BlockEvent> {
+        broadcast::Sender::new(1)
     }
 
     /// Returns the data that the node keeps apart from its pins.

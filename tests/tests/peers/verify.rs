@@ -79,7 +79,7 @@ pub(crate) fn verify_after_corrupt_read() {
         let proxy = format!("--api=/ip4/127.0.0.1/tcp/{}", peer.proxy_port());
         let read = kubo.command().args([&proxy, "cat", &cid]).output();
         assert!(!read.unwrap().status.success());
-        let warning = "has a corrupt block";
+        let warning = "has found the corrupt block";
         let (_, overview, _) = peer.ctl(&["overview"]);
         assert!(overview.contains(warning), "{overview}");
 

@@ -136,6 +136,12 @@ mod tests {
     }
 
     #[test]
+    fn title_in_brackets_is_complete() {
+        let found = read(&format!("[Album #2 '90s],{A}\n"));
+        assert_eq!(found, [format!("1 {A} name=\"[Album #2 '90s]\"")]);
+    }
+
+    #[test]
     fn each_cut_array_is_an_error() {
         let comments = "# it's [\n".repeat(200);
         for above in ["", &comments, &format!("# from {A}\n"), "My pins\n"] {

@@ -12,13 +12,13 @@ use ipfs_cluster_protocol::{
     id::PeerId,
     rpc::{DamageEvent, RpcRequest},
 };
-use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, broadcast::error::RecvError},
     time::{Instant, timeout},
 };
 
+use super::corrupt;
 use crate::cluster::Cluster;
 
 /// Maximum number of events in each [`BUDGET_PERIOD`], so that a failing disk does not displace all
@@ -72,11 +72,7 @@ pub(super) async fn follow_blocks(cluster: &Cluster) {
     loop {
         let (is_repaired, detail) = match blocks.recv().await {
             Ok(BlockEvent::Corrupt(cid)) => (false, format!("block {cid} is corrupt")),
-            Ok(BlockEvent::KeptCorrupt(cid)) => {
-                tracing::error!(%cid, "IPFS node has corrupt block");
-                cluster.ledger().set_corrupt(wall_clock());
-                cluster.verifier().passes.set_suspect();
-                cluster.report_damage();
+            Ok(BlockEvent::KeptCorrupt(cid)) if corrupt::add(cluster, cid) => {
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::Replaced(cid)) => (true, format!("block {cid} is replaced")),

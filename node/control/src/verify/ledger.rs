@@ -18,9 +18,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, PinSeq},
     pin::{PinSpec, PinType},
     rpc::DamageEvent,
-    time::Timestamp,
 };
-use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 use roaring::RoaringTreemap;
 use tokio::{sync::Notify, time::Instant};
@@ -35,6 +33,8 @@ const PERIOD: Duration = Duration::from_secs(300);
 const PERIODS_MAX: usize = 512;
 /// Maximum number of damaged copies whose lost block is known.
 const LOST_BLOCKS_MAX: usize = 4096;
+/// Maximum number of corrupt blocks of unknown copies. The pass that they start finds further ones.
+const CORRUPT_BLOCKS_MAX: usize = 64;
 /// Maximum number of remembered updates. Others need a hash of the whole copy.
 const UPDATES_MAX: usize = 4096;
 
@@ -64,8 +64,8 @@ struct Sets {
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
     lost_blocks: LinkedHashMap<PinSeq, Cid>,
-    /// Time at which a read found a corrupt block of an unknown copy, until a later pass has read all copies.
-    corrupt_at: Option<Timestamp>,
+    /// Blocks that reads have found corrupt, and that may belong to any copy.
+    corrupt_blocks: Vec<Cid>,
     /// Copies that were pinned by their difference to a CID, with the time.
     updates: LinkedHashMap<PinSeq, (Cid, Instant)>,
 }
@@ -200,22 +200,24 @@ impl CopyLedger {
 
     pub(crate) fn has_damage(&self) -> bool {
         let sets = self.sets.lock();
-        !sets.damaged.is_empty() || sets.corrupt_at.is_some()
+        !sets.damaged.is_empty() || !sets.corrupt_blocks.is_empty()
     }
 
-    /// Returns when a read found a corrupt block that may belong to any copy.
-    pub(crate) fn corrupt_at(&self) -> Option<Timestamp> {
-        self.sets.lock().corrupt_at
+    /// Returns the corrupt blocks that may belong to any copy, the oldest first.
+    pub(crate) fn corrupt_blocks(&self) -> Vec<Cid> {
+        self.sets.lock().corrupt_blocks.clone()
     }
 
-    pub(super) fn set_corrupt(&self, at: Timestamp) {
-        self.sets.lock().corrupt_at = Some(at);
+    /// Returns whether the block was added.
+    pub(super) fn add_corrupt_block(&self, cid: Cid) -> bool {
+        let blocks = &mut self.sets.lock().corrupt_blocks;
+        let is_new = blocks.len() < CORRUPT_BLOCKS_MAX && !blocks.contains(&cid);
+        blocks.extend(is_new.then_some(cid));
+        is_new
     }
 
-    /// Records that all damage before this time has its copy. A time in the future results from a wrong clock.
-    pub(super) fn set_located(&self, before: Timestamp) {
-        let is_located = |at: &mut Timestamp| *at <= before || *at > wall_clock();
-        self.sets.lock().corrupt_at.take_if(is_located);
+    pub(super) fn remove_corrupt_block(&self, cid: &Cid) {
+        self.sets.lock().corrupt_blocks.retain(|other| other != cid);
     }
 
     /// Returns the first damaged copies.

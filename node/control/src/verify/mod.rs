@@ -10,6 +10,7 @@
 //! matched their hashes.
 
 mod confirm;
+mod corrupt;
 mod events;
 mod ledger;
 mod pass;
@@ -73,6 +74,7 @@ pub async fn run(cluster: Cluster, settings: Settings, env: Env) {
     tokio::join!(
         passes::run(&cluster, &settings, file),
         events::follow_blocks(&cluster),
+        corrupt::follow(&cluster),
         events::distribute(&cluster),
     );
 }

@@ -16,6 +16,7 @@ use ipfs_cluster_protocol::{
         query::Query,
         verify::{PeerVerification, VerifySelection, VerifyState},
     },
+    id::Cid,
     rpc::VerifyAction,
     state::{PinSet, StateHeader, query},
     time::{Timestamp, millis},
@@ -32,7 +33,7 @@ use tokio::{
 };
 
 use super::{
-    Settings,
+    Settings, corrupt,
     pass::{Pass, PassRecord, Throttle},
     repairs::Repairs,
     selection::Position,
@@ -104,7 +105,7 @@ pub(super) struct Saved {
     #[serde(default)]
     repairs: Repairs,
     #[serde(default)]
-    corrupt_at: Option<Timestamp>,
+    corrupt_blocks: Vec<Cid>,
 }
 
 #[derive(Debug)]
@@ -141,6 +142,11 @@ impl State {
     fn requested(&self, selection: &str) -> Option<&Entry> {
         let mut entries = self.entries.iter();
         entries.find(|e| !e.pass.is_scheduled() && e.pass.record.lock().selection == selection)
+    }
+
+    fn runs_scheduled(&self) -> bool {
+        let mut passes = self.entries.iter().map(|entry| &entry.pass);
+        passes.any(|pass| pass.is_active() && pass.is_scheduled())
     }
 
     /// Adds a pass in place of its predecessor. A request for a running pass only renews its time.
@@ -204,8 +210,8 @@ impl Passes {
             SavedFile::<Saved>::open(settings.file.clone(), "verify", env).await;
         let damaged = saved.damaged.into_iter().collect();
         cluster.ledger().add_damaged(&damaged);
-        if let Some(at) = saved.corrupt_at {
-            cluster.ledger().set_corrupt(at);
+        for cid in saved.corrupt_blocks {
+            cluster.ledger().add_corrupt_block(cid);
         }
         saved.times.is_suspect |= *cluster.ipfs().damage_reports().borrow() > 0;
         saved.times.first_start.get_or_insert_with(wall_clock);
@@ -228,6 +234,14 @@ impl Passes {
     pub(crate) fn set_suspect(&self) {
         let _ = self.with(|state| state.times.is_suspect = true);
         self.changed.notify_one();
+    }
+
+    /// Returns whether a scheduled pass runs or is due.
+    pub(super) fn has_scheduled(&self) -> bool {
+        let has_pass = |state: &mut State| {
+            state.runs_scheduled() || state.times.is_due(state.interval, wall_clock())
+        };
+        self.with(has_pass).unwrap_or(true)
     }
 
     fn report_repairs(&self, cluster: &Cluster) {
@@ -302,13 +316,12 @@ impl Passes {
     async fn schedule(&self, cluster: &Cluster) -> Result<(), ClusterError> {
         let reports = *cluster.ipfs().damage_reports().borrow();
         let is_due = self.with(|state| {
-            let active = || state.entries.iter().filter(|e| e.pass.is_active());
-            let is_running = active().any(|e| e.pass.is_scheduled());
+            let mut active = state.entries.iter().filter(|e| e.pass.is_active());
             // A pass that finds damage needs no successor, or a failing disk would get no rest.
-            let reads_all = active().any(|e| e.pass.record.lock().report.total.is_some());
+            let reads_all = active.any(|e| e.pass.record.lock().report.total.is_some());
             let is_new = std::mem::replace(&mut state.damage_reports, reports) < reports;
             state.times.is_suspect |= is_new && !reads_all;
-            !is_running && state.times.is_due(state.interval, wall_clock())
+            !state.runs_scheduled() && state.times.is_due(state.interval, wall_clock())
         });
         if is_due? {
             let record = new_record(cluster, String::new()).await?;
@@ -321,7 +334,7 @@ impl Passes {
         Ok(())
     }
 
-    fn finish(&self, cluster: &Cluster, pass: &Pass, has_read_all: bool) {
+    fn finish(&self, pass: &Pass, has_read_all: bool, damage_reports: u64) {
         let PassRecord {
             selection,
             started_at,
@@ -330,12 +343,9 @@ impl Passes {
         } = pass.snapshot();
         if has_read_all {
             let _ = self.with(|state| state.set_verified(started_at));
-            cluster.ledger().set_located(started_at);
-            cluster.report_damage();
         }
         if selection.is_empty() {
-            let reports = *cluster.ipfs().damage_reports().borrow();
-            let _ = self.with(|state| state.damage_reports = reports);
+            let _ = self.with(|state| state.damage_reports = damage_reports);
         }
         pass.set_state(VerifyState::Done, "");
         let (copies, bytes) = (report.copies, report.bytes);
@@ -399,7 +409,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
                 repairs: state.repairs,
                 passes: state.entries.iter().map(|e| e.pass.snapshot()).collect(),
                 damaged: cluster.ledger().damaged(SAVED_DAMAGED_MAX),
-                corrupt_at: cluster.ledger().corrupt_at(),
+                corrupt_blocks: cluster.ledger().corrupt_blocks(),
             });
             if let Ok(saved) = saved {
                 file.save(saved).await;
@@ -413,7 +423,9 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
                 let pass = entry.pass.clone();
                 let (run, abort) = abortable(async move {
                     let has_read_all = pass.run(cluster, settings, rate).await;
-                    passes.finish(cluster, &pass, has_read_all);
+                    corrupt::check(cluster).await;
+                    let reports = *cluster.ipfs().damage_reports().borrow();
+                    passes.finish(&pass, has_read_all, reports);
                 });
                 entry.abort = Some(abort);
                 running.push(run.boxed());

@@ -3,12 +3,12 @@
 //! `pin/add` first removes an existing pin of its CID. Until Kubo notices the closed connection, an abandoned request
 //! can therefore remove the pin that another one has made. `diag/cmds` shows when Kubo has canceled it.
 //!
-//! **Invariant:** while Kubo lists an abandoned request as active, the client neither reads nor changes its pin.
+//! **Invariant:** while Kubo lists an abandoned request as active, `pin`, `unpin` and `pin_mode` of its CID wait.
 
 use std::{collections::VecDeque, time::Duration};
 
 use ipfs_cluster_protocol::{id::Cid, limits::JSON_BODY_BYTES_MAX};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, Once};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -24,9 +24,14 @@ const REQUESTS_MAX: usize = 4096;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// CIDs and tags of the abandoned requests that may still run.
+/// Abandoned requests that may still run.
 #[derive(Debug, Default)]
-pub(super) struct AbandonedPins(Mutex<VecDeque<(Cid, u64)>>);
+pub(super) struct AbandonedPins {
+    /// CID and tag of each request.
+    requests: Mutex<VecDeque<(Cid, u64)>>,
+    /// Warning about a node that does not list its requests.
+    refusal: Once,
+}
 
 /// Request that counts as abandoned if it is dropped before [`Self::end`].
 pub(super) struct RunningPin<'a> {
@@ -45,7 +50,7 @@ impl AbandonedPins {
     }
 
     fn tags(&self, cid: Cid) -> Vec<u64> {
-        let requests = self.0.lock();
+        let requests = self.requests.lock();
         let own = requests.iter().filter(|(other, _)| *other == cid);
         own.map(|(_, tag)| *tag).collect()
     }
@@ -60,7 +65,7 @@ impl RunningPin<'_> {
 
 impl Drop for RunningPin<'_> {
     fn drop(&mut self) {
-        if let Some(mut requests) = self.abandoned.map(|pins| pins.0.lock()) {
+        if let Some(mut requests) = self.abandoned.map(|pins| pins.requests.lock()) {
             if requests.len() >= REQUESTS_MAX {
                 requests.pop_front();
             }
@@ -78,7 +83,7 @@ impl Kubo {
             let active = self.active_tags().await?;
             let ended = Vec::from_iter(tags.extract_if(.., |tag| !active.contains(tag)));
             let is_left = |(_, tag): &(Cid, u64)| !ended.contains(tag);
-            self.abandoned.0.lock().retain(is_left);
+            self.abandoned.requests.lock().retain(is_left);
             if tags.is_empty() {
                 break;
             }
@@ -100,11 +105,18 @@ impl Kubo {
             let response = self.rpc.post(Command::new("diag/cmds"), timeout).await?;
             response.bytes(JSON_BODY_BYTES_MAX, timeout).await
         };
-        let list = match list.await {
+        let requests: Result<Vec<Value>, _> = match list.await {
             Err(error @ IpfsError::Unreachable(_)) => return Err(error),
-            list => list.unwrap_or_default(),
+            list => {
+                list.and_then(|list| serde_json::from_slice(&list).map_err(IpfsError::rejected))
+            }
         };
-        let requests: Vec<Value> = serde_json::from_slice(&list).unwrap_or_default();
+        let requests = requests.unwrap_or_else(|error| {
+            self.abandoned.refusal.call_once(|| {
+                tracing::warn!(%error, "failed to check whether Kubo has canceled a pin; permit `diag/cmds`");
+            });
+            Vec::new()
+        });
         let active = requests.iter().filter(|request| request["Active"] == true);
         let tags = active.filter_map(|request| request["Options"][TAG_OPTION].as_str());
         Ok(tags.filter_map(|tag| tag.parse().ok()).collect())

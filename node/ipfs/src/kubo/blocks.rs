@@ -19,14 +19,22 @@ use ipfs_cluster_runtime::http::full_body;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::{Kubo, corrupt::corrupt_error, integrity::state_in_error, rpc::Command};
-use crate::{BlockSource, IpfsError, Upload, denylist::Subject, integrity::BlockState};
+use super::{Kubo, integrity::state_in_error, rpc::Command};
+use crate::{
+    BlockSource, IpfsError, Upload,
+    denylist::Subject,
+    integrity::{BlockEvent, BlockState},
+};
 
 /// Size in bytes of the blocks in a `block/put`, above which no further block is added.
 const BLOCK_PUT_BYTES_MAX: usize = 2 * BLOCK_BYTES_MAX;
 
 /// Number of uploaded blocks that are read back concurrently.
 const CONCURRENT_CHECKS: usize = 8;
+
+/// End of the error for a corrupt block.
+#[doc(hidden)]
+pub const CORRUPT_IN_KUBO: &str = "on the Kubo node of this peer; use another peer, or let the operator run `ipfs-cluster-ctl verify`";
 
 /// Line of `block/put`.
 #[derive(Deserialize)]
@@ -98,8 +106,9 @@ impl Upload for Kubo {
 impl BlockSource for Kubo {
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
         self.fetch_block(cid).await?.ok_or_else(|| {
-            self.corrupt.report(*cid);
-            corrupt_error(*cid)
+            // Fails without readers.
+            let _ = self.block_events.send(BlockEvent::KeptCorrupt(*cid));
+            IpfsError::Rejected(format!("{} {CORRUPT_IN_KUBO}", VerifyError::Mismatch(*cid)))
         })
     }
 
@@ -134,10 +143,7 @@ impl Kubo {
         };
         let block = response.bytes(BLOCK_BYTES_MAX, timeout).await?;
         match verify(cid, &block) {
-            Ok(()) => {
-                self.corrupt.set_whole(cid);
-                Ok(Some(block))
-            }
+            Ok(()) => Ok(Some(block)),
             Err(VerifyError::Mismatch(_)) => Ok(None),
             Err(error) => Err(error.into()),
         }

@@ -63,7 +63,7 @@ impl StoredBlocks for Kubo {
     }
 
     fn events(&self) -> broadcast::Receiver<BlockEvent> {
-        self.corrupt.events.subscribe()
+        self.block_events.subscribe()
     }
 
     async fn foreign_links(&self, cid: &Cid) -> Result<Vec<Cid>, IpfsError> {
@@ -155,11 +155,7 @@ impl Kubo {
         match self.rpc.post(command, timeout).await {
             Ok(response) => {
                 let data = response.bytes(BLOCK_BYTES_MAX, timeout).await?;
-                let state = BlockState::of(cid, data);
-                if state != BlockState::Corrupt {
-                    self.corrupt.set_whole(cid);
-                }
-                Ok(state)
+                Ok(BlockState::of(cid, data))
             }
             Err(error) => state_in_error(&error).ok_or(error),
         }

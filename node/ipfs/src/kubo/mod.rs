@@ -6,7 +6,6 @@
 mod abandoned;
 mod blocks;
 mod capacity;
-mod corrupt;
 mod integrity;
 mod inventory;
 mod paths;
@@ -35,22 +34,21 @@ use ipfs_cluster_runtime::{
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, de};
-use tokio::{sync::OnceCell, time::Instant};
+use tokio::{
+    sync::{OnceCell, broadcast},
+    time::Instant,
+};
 
 use self::rpc::{Command, RpcClient};
 use super::{
     BlockSource, GcEvent, IpfsError, IpfsNode, IpfsStream, NodeInfo, NodePinRequest, PinProgress,
     RepoStat, Upload,
     denylist::Denylist,
-    integrity::{BlockState, StoredBlocks},
+    integrity::{BlockEvent, BlockState, QUEUED_EVENTS_MAX, StoredBlocks},
     read,
 };
 
-pub use self::{
-    corrupt::{CORRUPT_IN_KUBO, CorruptBlocks},
-    inventory::NetworkUse,
-    rpc::RequestDurations,
-};
+pub use self::{blocks::CORRUPT_IN_KUBO, inventory::NetworkUse, rpc::RequestDurations};
 
 /// Timeouts of the requests to Kubo.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,7 +90,7 @@ pub struct Kubo {
     /// Start of the latest garbage collection, until Kubo responds to it.
     gc_started_at: Arc<Mutex<Weak<Instant>>>,
     abandoned: Arc<abandoned::AbandonedPins>,
-    corrupt: CorruptBlocks,
+    block_events: broadcast::Sender<BlockEvent>,
     write_check: Arc<write_check::WriteCheck>,
     denylist: Denylist,
 }
@@ -183,7 +181,7 @@ impl Kubo {
             discarding: Arc::default(),
             gc_started_at: Arc::default(),
             abandoned: Arc::default(),
-            corrupt: CorruptBlocks::default(),
+            block_events: broadcast::Sender::new(QUEUED_EVENTS_MAX),
             write_check: Arc::default(),
             denylist: Denylist::default(),
         }
@@ -195,11 +193,14 @@ impl Kubo {
         Self { denylist, ..self }
     }
 
-    /// Reports corrupt blocks in the place of another client of the node.
+    /// Reports corrupt blocks to the readers of another client.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_corrupt_blocks(self, corrupt: CorruptBlocks) -> Self {
-        Self { corrupt, ..self }
+    pub fn with_block_events(self, block_events: broadcast::Sender<BlockEvent>) -> Self {
+        Self {
+            block_events,
+            ..self
+        }
     }
 
     /// Returns a client whose reads fail at a missing block if this is set.
@@ -260,11 +261,10 @@ impl IpfsNode for Kubo {
     ) -> Result<(), IpfsError> {
         self.denylist.check_cid(&request.cid)?;
         self.wait_for_abandoned(request.cid).await?;
-        if request.mode != PinMode::Recursive || !self.update_pin(&request).await {
-            self.add_pin(&request, &mut progress).await?;
+        if request.mode == PinMode::Recursive && self.update_pin(&request).await {
+            return Ok(());
         }
-        self.corrupt.forget_all();
-        Ok(())
+        self.add_pin(&request, &mut progress).await
     }
 
     async fn unpin(&self, cid: Cid) -> Result<(), IpfsError> {
@@ -370,8 +370,8 @@ impl IpfsNode for Kubo {
         Arc::new(self.clone())
     }
 
-    fn corrupt_blocks(&self) -> CorruptBlocks {
-        self.corrupt.clone()
+    fn block_events(&self) -> broadcast::Sender<BlockEvent> {
+        self.block_events.clone()
     }
 
     async fn own_data(&self) -> Result<crate::OwnData, IpfsError> {

@@ -14,7 +14,7 @@ use ipfs_cluster_tests::stubs::http_server::{
 use serde::Deserialize;
 
 use super::{pins::version_supports_pin_names, rpc::TAG_OPTION, *};
-use crate::{SharedIpfs, connect_origins, integrity::BlockEvent};
+use crate::{SharedIpfs, connect_origins};
 
 #[derive(Deserialize, Clone)]
 struct Exchange {
@@ -692,22 +692,16 @@ async fn corrupt_directory_fails_its_paths() {
 }
 
 #[tokio::test]
-async fn corrupt_block_is_reported_once_for_each_pin() {
-    let server = replay(&[
-        ("pin/add", "pin-add-progress-local"),
-        ("block/get", "block-get"),
-    ]);
-    let node = kubo(&server);
-    let other = kubo(&server).with_corrupt_blocks(node.corrupt_blocks());
+async fn only_reads_of_clients_report_corrupt_blocks() {
+    let server = replay(&[("block/get", "block-get")]);
+    let (node, root) = (kubo(&server), cid(ROOT));
     let mut events = node.events();
-    for _ in 0..2 {
-        for reader in [&other, &node] {
-            reader.get(&cid(ROOT)).await.unwrap_err();
-        }
-        assert_eq!(events.try_recv(), Ok(BlockEvent::KeptCorrupt(cid(ROOT))));
-        assert!(events.is_empty());
-        pin(&node, request(PinMode::Recursive)).await.0.unwrap();
+    for reader in [&kubo(&server).with_block_events(node.block_events()), &node] {
+        reader.get(&root).await.unwrap_err();
+        assert_eq!(events.try_recv(), Ok(BlockEvent::KeptCorrupt(root)));
     }
+    node.fetch(&root).await.unwrap_err();
+    assert!(events.is_empty());
 }
 
 /// Returns a node that notices the end of its first `pin/add` only after this number of queries.
@@ -758,7 +752,7 @@ async fn pin_is_untouched_until_an_abandoned_request_has_ended() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn abandoned_request_without_an_end_blocks_only_its_pin() {
+async fn abandoned_request_without_an_end_is_an_error_of_its_cid() {
     let node = kubo(&slow_to_cancel(usize::MAX));
     let stalled = pin(&node, request(PinMode::Recursive)).await.0;
     assert!(matches!(stalled, Err(IpfsError::Stalled(_))), "{stalled:?}");

@@ -15,14 +15,18 @@ use http_body::Frame;
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use ipfs_cluster_ipfs::{
     IpfsError, IpfsStream,
-    kubo::{CorruptBlocks, Kubo, KuboTimeouts},
+    integrity::BlockEvent,
+    kubo::{Kubo, KuboTimeouts},
 };
 use ipfs_cluster_protocol::api::{
     json,
     query::{Query, unescape},
 };
 use ipfs_cluster_runtime::http::{Body, BoxError, client::HttpClient};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::broadcast,
+    time::{sleep, timeout},
+};
 
 use super::node::{RESPONSE_TIMEOUT, forward_to_kubo};
 use crate::{
@@ -40,15 +44,15 @@ const EXPLANATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads of one Kubo node.
 pub(super) struct HashedReads {
-    corrupt: CorruptBlocks,
+    events: broadcast::Sender<BlockEvent>,
     /// Has its own connections, because each response that waits for a repeated read occupies one.
     kubo: OnceLock<Kubo>,
 }
 
 impl HashedReads {
-    pub(super) fn new(corrupt: CorruptBlocks) -> Self {
+    pub(super) fn new(events: broadcast::Sender<BlockEvent>) -> Self {
         Self {
-            corrupt,
+            events,
             kubo: OnceLock::new(),
         }
     }
@@ -71,7 +75,7 @@ impl HashedReads {
                 client.with_own_connections(RepeatedRead::REQUESTS_MAX),
                 timeouts,
             )
-            .with_corrupt_blocks(self.corrupt.clone())
+            .with_block_events(self.events.clone())
         });
         let (head, body) = request.into_parts();
         let (copy, body) = copy_body(&head, body).await?;

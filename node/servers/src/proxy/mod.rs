@@ -129,7 +129,7 @@ pub(super) fn filter(
             .access
             .known_hosts(&config.listen, &config.allowed_hosts),
         cors,
-        reads: HashedReads::new(cluster.ipfs().corrupt_blocks()),
+        reads: HashedReads::new(cluster.ipfs().block_events()),
         cluster,
         node_headers: NodeHeaders::new(config),
         node: config.node.clone(),

@@ -119,7 +119,7 @@ struct Scanner {
     /// Byte that ends the current string, comment, or text after an array. None of them has several lines.
     end: Option<u8>,
     is_escaped: bool,
-    /// Whether the last byte belongs to a value without quotes.
+    /// Whether the current value has begun without quotes.
     is_word: bool,
     /// Whether the array has its own line ends. Otherwise each object gets a line.
     has_lines: bool,
@@ -137,7 +137,7 @@ impl Scanner {
             _ if is_escaped => {}
             _ if self.end == Some(byte) => self.end = None,
             _ if self.end.is_some() => self.is_escaped = byte == b'\\',
-            b' ' | b'\t' => {}
+            b' ' | b'\t' => self.is_word = follows_word,
             b'[' if self.depth == 0 => {
                 self.depth = 1;
                 return b' ';

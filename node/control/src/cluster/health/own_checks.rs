@@ -119,24 +119,19 @@ impl Cluster {
 
     pub(super) fn damage_problem(&self) -> Option<OwnProblem> {
         let name = &self.0.settings.peer_name;
-        let (text, step) = if self.ledger().corrupt_at().is_some() {
-            (
-                "has a corrupt block, and has not verified all of its copies since",
-                "run `ipfs-cluster-ctl verify --wait`",
-            )
-        } else if self.0.ipfs.has_found_damage() {
-            (
-                "may have lost content, and checks its pins",
+        let (text, step) = match self.ledger().corrupt_blocks().first() {
+            Some(cid) => (
+                format!("{name} has found the corrupt block {cid} on Kubo"),
+                "run `ipfs-cluster-ctl verify --wait`, then `ipfs-cluster-ctl ipfs gc` if no pin has the block",
+            ),
+            None if self.0.ipfs.has_found_damage() => (
+                format!("{name} may have lost content, and checks its pins"),
                 "wait before you stop another peer",
-            )
-        } else {
-            return None;
+            ),
+            None => return None,
         };
-        Some(OwnProblem::new(
-            Severity::Warning,
-            format!("{name} {text}"),
-            format!("{step}, and check the disk of {name}"),
-        ))
+        let step = format!("{step}, and check the disk of {name}");
+        Some(OwnProblem::new(Severity::Warning, text, step))
     }
 
     /// Compares all pins with a node that has returned or changed its ID, because it may be empty.

@@ -12,12 +12,10 @@ use ipfs_cluster_protocol::id::Cid;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, watch};
 
-use crate::integrity::BlockEvent;
+use crate::integrity::{BlockEvent, QUEUED_EVENTS_MAX};
 
 /// Maximum number of corrupt blocks that the node fetches again without a check of all pins.
 const CORRUPT_BLOCKS_MAX: usize = 1024;
-/// Maximum number of events that wait for a reader.
-const QUEUED_EVENTS_MAX: usize = 256;
 
 /// Damage since the start of the node.
 #[derive(Debug)]
