@@ -1,10 +1,14 @@
 //! A bit flips in a block of Kubo, which serves the block without a check.
 
+use std::time::Duration;
+
 use ipfs_cluster_ipfs::{
     BlockSource,
     denylist::{Denylist, ENTRY_BY_POSITION, RuleList},
 };
-use ipfs_cluster_tests::{Cluster, Setup, corrupt::flip_stored_bit, http, random_bytes, run_test};
+use ipfs_cluster_tests::{
+    Cluster, Setup, corrupt::flip_stored_bit, http, random_bytes, run_test, wait_until,
+};
 
 use crate::kubo::KuboDaemon;
 
@@ -92,8 +96,12 @@ pub(crate) fn verify_after_corrupt_read() {
         cluster.wait_for_status(0, &cid, lost, 1).await;
         assert_eq!(http::add(peer.rest_port(), "", &data).await, cid);
         assert_eq!(peer.ctl(&["verify", "--wait"]).0, 0);
-        let (_, overview, _) = peer.ctl(&["overview"]);
-        assert!(!overview.contains(warning), "{overview}");
+        wait_until("end of warning", Duration::from_secs(30), || {
+            let (_, overview, _) = peer.ctl(&["overview"]);
+            let has_ended = overview.contains("Status:") && !overview.contains(warning);
+            std::future::ready(has_ended.then_some(()).ok_or(overview))
+        })
+        .await;
     });
 }
 

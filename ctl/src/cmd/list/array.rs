@@ -137,8 +137,10 @@ mod tests {
 
     #[test]
     fn title_in_brackets_is_complete() {
-        let found = read(&format!("[Album #2 '90s],{A}\n"));
-        assert_eq!(found, [format!("1 {A} name=\"[Album #2 '90s]\"")]);
+        for title in ["[Album #2 '90s]", "[#1] Intro"] {
+            let found = read(&format!("{title},{A}\n"));
+            assert_eq!(found, [format!("1 {A} name={title:?}")]);
+        }
     }
 
     #[test]

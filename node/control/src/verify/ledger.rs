@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use roaring::RoaringTreemap;
 use tokio::{sync::Notify, time::Instant};
 
-use super::events::EventQueue;
+use super::{corrupt::CorruptBlock, events::EventQueue};
 
 /// Time for which a hashed copy permits the release of other copies.
 const HASH_AGE_MAX: Duration = Duration::from_secs(3600);
@@ -33,8 +33,6 @@ const PERIOD: Duration = Duration::from_secs(300);
 const PERIODS_MAX: usize = 512;
 /// Maximum number of damaged copies whose lost block is known.
 const LOST_BLOCKS_MAX: usize = 4096;
-/// Maximum number of corrupt blocks of unknown copies. The pass that they start finds further ones.
-const CORRUPT_BLOCKS_MAX: usize = 64;
 /// Maximum number of remembered updates. Others need a hash of the whole copy.
 const UPDATES_MAX: usize = 4096;
 
@@ -45,6 +43,8 @@ pub(crate) struct CopyLedger {
     /// Notified after a copy has become damaged.
     damage_added: Notify,
     pub(super) events: EventQueue,
+    /// The oldest block is the first one.
+    pub(super) corrupt_blocks: Mutex<Vec<CorruptBlock>>,
     /// Number of bytes that were hashed since the start.
     pub(crate) hashed_bytes: AtomicU64,
     /// Number of blocks that walks through copies have replaced since the start.
@@ -64,8 +64,6 @@ struct Sets {
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
     lost_blocks: LinkedHashMap<PinSeq, Cid>,
-    /// Blocks that reads have found corrupt, and that may belong to any copy.
-    corrupt_blocks: Vec<Cid>,
     /// Copies that were pinned by their difference to a CID, with the time.
     updates: LinkedHashMap<PinSeq, (Cid, Instant)>,
 }
@@ -199,25 +197,12 @@ impl CopyLedger {
     }
 
     pub(crate) fn has_damage(&self) -> bool {
-        let sets = self.sets.lock();
-        !sets.damaged.is_empty() || !sets.corrupt_blocks.is_empty()
+        self.first_corrupt_block().is_some() || !self.sets.lock().damaged.is_empty()
     }
 
-    /// Returns the corrupt blocks that may belong to any copy, the oldest first.
-    pub(crate) fn corrupt_blocks(&self) -> Vec<Cid> {
-        self.sets.lock().corrupt_blocks.clone()
-    }
-
-    /// Returns whether the block was added.
-    pub(super) fn add_corrupt_block(&self, cid: Cid) -> bool {
-        let blocks = &mut self.sets.lock().corrupt_blocks;
-        let is_new = blocks.len() < CORRUPT_BLOCKS_MAX && !blocks.contains(&cid);
-        blocks.extend(is_new.then_some(cid));
-        is_new
-    }
-
-    pub(super) fn remove_corrupt_block(&self, cid: &Cid) {
-        self.sets.lock().corrupt_blocks.retain(|other| other != cid);
+    /// Returns a corrupt block that may belong to any copy.
+    pub(crate) fn first_corrupt_block(&self) -> Option<Cid> {
+        Some(self.corrupt_blocks.lock().first()?.cid)
     }
 
     /// Returns the first damaged copies.

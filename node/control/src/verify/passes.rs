@@ -16,7 +16,6 @@ use ipfs_cluster_protocol::{
         query::Query,
         verify::{PeerVerification, VerifySelection, VerifyState},
     },
-    id::Cid,
     rpc::VerifyAction,
     state::{PinSet, StateHeader, query},
     time::{Timestamp, millis},
@@ -33,7 +32,8 @@ use tokio::{
 };
 
 use super::{
-    Settings, corrupt,
+    Settings,
+    corrupt::{self, CorruptBlock},
     pass::{Pass, PassRecord, Throttle},
     repairs::Repairs,
     selection::Position,
@@ -105,7 +105,7 @@ pub(super) struct Saved {
     #[serde(default)]
     repairs: Repairs,
     #[serde(default)]
-    corrupt_blocks: Vec<Cid>,
+    corrupt_blocks: Vec<CorruptBlock>,
 }
 
 #[derive(Debug)]
@@ -142,11 +142,6 @@ impl State {
     fn requested(&self, selection: &str) -> Option<&Entry> {
         let mut entries = self.entries.iter();
         entries.find(|e| !e.pass.is_scheduled() && e.pass.record.lock().selection == selection)
-    }
-
-    fn runs_scheduled(&self) -> bool {
-        let mut passes = self.entries.iter().map(|entry| &entry.pass);
-        passes.any(|pass| pass.is_active() && pass.is_scheduled())
     }
 
     /// Adds a pass in place of its predecessor. A request for a running pass only renews its time.
@@ -210,9 +205,7 @@ impl Passes {
             SavedFile::<Saved>::open(settings.file.clone(), "verify", env).await;
         let damaged = saved.damaged.into_iter().collect();
         cluster.ledger().add_damaged(&damaged);
-        for cid in saved.corrupt_blocks {
-            cluster.ledger().add_corrupt_block(cid);
-        }
+        *cluster.ledger().corrupt_blocks.lock() = saved.corrupt_blocks;
         saved.times.is_suspect |= *cluster.ipfs().damage_reports().borrow() > 0;
         saved.times.first_start.get_or_insert_with(wall_clock);
         let entries = saved.passes.into_iter().map(|record| {
@@ -234,14 +227,6 @@ impl Passes {
     pub(crate) fn set_suspect(&self) {
         let _ = self.with(|state| state.times.is_suspect = true);
         self.changed.notify_one();
-    }
-
-    /// Returns whether a scheduled pass runs or is due.
-    pub(super) fn has_scheduled(&self) -> bool {
-        let has_pass = |state: &mut State| {
-            state.runs_scheduled() || state.times.is_due(state.interval, wall_clock())
-        };
-        self.with(has_pass).unwrap_or(true)
     }
 
     fn report_repairs(&self, cluster: &Cluster) {
@@ -316,12 +301,13 @@ impl Passes {
     async fn schedule(&self, cluster: &Cluster) -> Result<(), ClusterError> {
         let reports = *cluster.ipfs().damage_reports().borrow();
         let is_due = self.with(|state| {
-            let mut active = state.entries.iter().filter(|e| e.pass.is_active());
+            let active = || state.entries.iter().filter(|e| e.pass.is_active());
+            let is_running = active().any(|e| e.pass.is_scheduled());
             // A pass that finds damage needs no successor, or a failing disk would get no rest.
-            let reads_all = active.any(|e| e.pass.record.lock().report.total.is_some());
+            let reads_all = active().any(|e| e.pass.record.lock().report.total.is_some());
             let is_new = std::mem::replace(&mut state.damage_reports, reports) < reports;
             state.times.is_suspect |= is_new && !reads_all;
-            !state.runs_scheduled() && state.times.is_due(state.interval, wall_clock())
+            !is_running && state.times.is_due(state.interval, wall_clock())
         });
         if is_due? {
             let record = new_record(cluster, String::new()).await?;
@@ -409,7 +395,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
                 repairs: state.repairs,
                 passes: state.entries.iter().map(|e| e.pass.snapshot()).collect(),
                 damaged: cluster.ledger().damaged(SAVED_DAMAGED_MAX),
-                corrupt_blocks: cluster.ledger().corrupt_blocks(),
+                corrupt_blocks: cluster.ledger().corrupt_blocks.lock().clone(),
             });
             if let Ok(saved) = saved {
                 file.save(saved).await;
@@ -423,7 +409,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
                 let pass = entry.pass.clone();
                 let (run, abort) = abortable(async move {
                     let has_read_all = pass.run(cluster, settings, rate).await;
-                    corrupt::check(cluster).await;
+                    corrupt::check_after(cluster, &pass.snapshot()).await;
                     let reports = *cluster.ipfs().damage_reports().borrow();
                     passes.finish(&pass, has_read_all, reports);
                 });

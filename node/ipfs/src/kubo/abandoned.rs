@@ -113,7 +113,7 @@ impl Kubo {
         };
         let requests = requests.unwrap_or_else(|error| {
             self.abandoned.refusal.call_once(|| {
-                tracing::warn!(%error, "failed to check whether Kubo has canceled a pin; permit `diag/cmds`");
+                tracing::warn!(%error, "failed to check whether IPFS node has canceled a pin");
             });
             Vec::new()
         });

@@ -42,8 +42,9 @@ const QUERY_SAFE: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'.')
     .remove(b'~');
 
-/// Option that Kubo ignores, but shows in its list of requests.
-pub(super) const TAG_OPTION: &str = "cluster-request";
+/// Option that Kubo ignores, but shows in its list of requests. The RPC of the embedded node refuses unknown options,
+/// apart from those of the JavaScript client, such as this one.
+pub(super) const TAG_OPTION: &str = "search-params";
 
 /// Command with its arguments, as in a URL after `/api/v0/`.
 #[derive(Debug, Clone)]

@@ -118,6 +118,7 @@ struct Scanner {
     depth: u64,
     /// Byte that ends the current string, comment, or text after an array. None of them has several lines.
     end: Option<u8>,
+    last: u8,
     is_escaped: bool,
     /// Whether the current value has begun without quotes.
     is_word: bool,
@@ -129,6 +130,7 @@ impl Scanner {
     fn convert(&mut self, byte: u8) -> u8 {
         let is_escaped = std::mem::take(&mut self.is_escaped);
         let follows_word = std::mem::take(&mut self.is_word);
+        let last = std::mem::replace(&mut self.last, byte);
         match byte {
             b'\n' | b'\r' => {
                 self.end = None;
@@ -144,7 +146,7 @@ impl Scanner {
             }
             b',' if self.depth == 0 => {}
             _ if self.depth == 0 => self.end = Some(b'\n'),
-            b'#' if !follows_word => self.end = Some(b'\n'),
+            b'#' if !follows_word && last.is_ascii_whitespace() => self.end = Some(b'\n'),
             b'"' | b'\'' if !follows_word => self.end = Some(byte),
             b',' if self.depth == 1 => return if self.has_lines { b' ' } else { b'\n' },
             b']' if self.depth == 1 => {

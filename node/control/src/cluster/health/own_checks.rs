@@ -119,18 +119,20 @@ impl Cluster {
 
     pub(super) fn damage_problem(&self) -> Option<OwnProblem> {
         let name = &self.0.settings.peer_name;
-        let (text, step) = match self.ledger().corrupt_blocks().first() {
+        let (text, step) = match self.ledger().first_corrupt_block() {
             Some(cid) => (
                 format!("{name} has found the corrupt block {cid} on Kubo"),
-                "run `ipfs-cluster-ctl verify --wait`, then `ipfs-cluster-ctl ipfs gc` if no pin has the block",
+                format!(
+                    "run `ipfs-cluster-ctl verify --wait`, and check the disk of {name}; \
+                     if no pin is damaged, remove the block there with `ipfs repo verify --drop`"
+                ),
             ),
             None if self.0.ipfs.has_found_damage() => (
                 format!("{name} may have lost content, and checks its pins"),
-                "wait before you stop another peer",
+                format!("wait before you stop another peer, and check the disk of {name}"),
             ),
             None => return None,
         };
-        let step = format!("{step}, and check the disk of {name}");
         Some(OwnProblem::new(Severity::Warning, text, step))
     }
 

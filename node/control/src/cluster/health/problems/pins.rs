@@ -60,14 +60,17 @@ impl Detector<'_> {
     /// Reports missing copies, unless a problem that was found before explains them.
     pub(super) fn check_minimum(&mut self) {
         let pins = self.situation.pins_below_minimum;
+        let mut members = self.situation.members.iter();
+        let has_lost_pins = members.any(|member| member.lost_pins > 0);
         let explains = |problem: &Problem| {
-            let is_cause = matches!(
-                problem.code,
-                ProblemCode::ContentLost
-                    | ProblemCode::NoTarget
-                    | ProblemCode::PinsFailing
-                    | ProblemCode::RepairPaused
-            );
+            let is_cause = match problem.code {
+                // A corrupt block can be outside the pins.
+                ProblemCode::ContentLost => has_lost_pins,
+                ProblemCode::NoTarget | ProblemCode::PinsFailing | ProblemCode::RepairPaused => {
+                    true
+                }
+                _ => false,
+            };
             is_cause && problem.severity > Severity::Info
         };
         if pins > 0 && !self.found.iter().any(explains) {
