@@ -137,9 +137,15 @@ mod tests {
 
     #[test]
     fn title_in_brackets_is_complete() {
-        for title in ["[Album #2 '90s]", "[#1] Intro"] {
-            let found = read(&format!("{title},{A}\n"));
-            assert_eq!(found, [format!("1 {A} name={title:?}")]);
+        for (heading, title) in [
+            ("", "[Album #2 '90s]"),
+            ("", "[#1] Intro"),
+            ("", "[ ] list"),
+            ("name,cid", "['90s] hits"),
+            ("name,cid", "[{draft"),
+        ] {
+            let found = read(&format!("{heading}\n{title},{A}\n"));
+            assert_eq!(found, [format!("2 {A} name={title:?}")]);
         }
     }
 
@@ -151,7 +157,7 @@ mod tests {
                 format!(r#"["{A}/x] 'y","{B}"]"#),
                 format!("[\n\"{A}/x y\", # it's ]\n\"{B}\"\n]"),
                 format!(r#"['{A}/5" ]', '{B}']"#),
-                format!("[{A}/it's, {B}]"),
+                format!("[{A}/it's,\n{B}]"),
                 format!(r#"[{{"cid":"{A}"}},{{"cid":"{B}"}}]"#),
             ] {
                 let file = [above, &array].concat();

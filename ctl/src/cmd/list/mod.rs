@@ -126,8 +126,10 @@ pub(super) fn read_list(
 ) -> Result<Unread, ListError> {
     let (mut file, mut start) = (BufReader::new(input::file_reader(file)), Vec::new());
     read_start(&mut file, &mut start)?;
-    // An array can follow comments and titles.
-    let first = Cursor::new(start.pop().unwrap_or_default());
+    // An array can follow comments and titles, but not the heading of a table.
+    let heading = start.iter().position(|line| table::is_heading_row(line));
+    let first = start.split_off(heading.unwrap_or(start.len().saturating_sub(1)));
+    let first = Cursor::new(first.concat());
     let (shape, file) = Shape::read(first.chain(file))?;
     let mut file = BufReader::with_capacity(256 * 1024, without_array(file));
     read_start(&mut file, &mut start)?;

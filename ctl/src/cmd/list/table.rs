@@ -105,6 +105,13 @@ pub(super) fn is_cid_heading(line: &str) -> bool {
     cid_heading_rank(line).is_some()
 }
 
+/// Returns whether a line has several columns, one of them with a heading of CIDs.
+pub(super) fn is_heading_row(line: &[u8]) -> bool {
+    let titles = Vec::from_iter(line.split(|byte| SEPARATORS.contains(byte)));
+    let is_known = |title: &&[u8]| str::from_utf8(title).is_ok_and(is_cid_heading);
+    !line.trim_ascii_start().starts_with(b"#") && titles.len() > 1 && titles.iter().any(is_known)
+}
+
 /// Returns the priority of a heading of CIDs, starting with 0.
 pub(super) fn cid_heading_rank(heading: &str) -> Option<usize> {
     let heading = normalize(heading);

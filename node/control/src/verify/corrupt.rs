@@ -31,10 +31,15 @@ pub(super) struct CorruptBlock {
 /// Records a block. Returns whether it is new.
 pub(super) fn add(cluster: &Cluster, cid: Cid) -> bool {
     let mut blocks = cluster.ledger().corrupt_blocks.lock();
-    if blocks.len() >= BLOCKS_MAX || blocks.iter().any(|block| block.cid == cid) {
+    let found_at = Some(wall_clock());
+    if let Some(known) = blocks.iter_mut().find(|block| block.cid == cid) {
+        // A newer pin may contain it.
+        known.found_at = found_at;
         return false;
     }
-    let found_at = Some(wall_clock());
+    if blocks.len() >= BLOCKS_MAX {
+        return false;
+    }
     blocks.push(CorruptBlock { cid, found_at });
     drop(blocks);
     tracing::error!(%cid, "IPFS node has corrupt block");

@@ -310,8 +310,10 @@ impl Passes {
             !is_running && state.times.is_due(state.interval, wall_clock())
         });
         if is_due? {
-            let record = new_record(cluster, String::new()).await?;
+            let mut record = new_record(cluster, String::new()).await?;
             self.with(|state| {
+                // The pass also covers the damage that was found meanwhile.
+                record.started_at = wall_clock();
                 state.times.scheduled_at = Some(record.started_at);
                 state.times.is_suspect = false;
                 state.add(record)

@@ -33,7 +33,11 @@ impl Shape {
         match (depth, rest.first()) {
             (0, Some(b'{')) => Self::Object,
             (0, _) => Self::Text,
-            (1, None | Some(b']')) => Self::EmptyArray,
+            (1, None) => Self::EmptyArray,
+            (1, Some(b']')) => match rest[1..].trim_ascii_start().first() {
+                None | Some(b'[' | b'{') => Self::EmptyArray,
+                Some(_) => Self::Values,
+            },
             (1, Some(b'{')) => Self::Objects,
             (_, Some(b'{')) => Self::NestedObjects,
             _ => Self::Values,
