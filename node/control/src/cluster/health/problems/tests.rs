@@ -374,7 +374,7 @@ fn missing_copies_have_one_problem() {
         assert!(!found.concat().contains("pins_below_minimum"), "{found:?}");
     }
     let found = problems(|s| {
-        let own = crate::monitor::OwnProblem::new(Severity::Warning, "corrupt block", "verify");
+        let own = crate::monitor::OwnProblem::new(Severity::Warning, String::new(), "verify");
         let problems = &mut s.members[0].report.problems;
         problems.insert(ProblemCode::ContentLost, own);
         s.pins_below_minimum = 2;
