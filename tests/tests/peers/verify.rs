@@ -94,6 +94,11 @@ pub(crate) fn verify_after_corrupt_read() {
         assert_eq!(peer.ctl(&["repair", "resume"]).0, 0);
         let lost = "unexpectedly_unpinned";
         cluster.wait_for_status(0, &cid, lost, 1).await;
+        // Kubo accepts the corrupt block for a new pin.
+        assert_eq!(peer.ctl(&["pin", "rm", &cid]).0, 0);
+        assert_eq!(peer.ctl(&["pin", "add", "--no-status", &cid]).0, 0);
+        peer.wait_for_ctl(&["status", &cid], "ipfs-cluster-ctl verify")
+            .await;
         assert_eq!(http::add(peer.rest_port(), "", &data).await, cid);
         assert_eq!(peer.ctl(&["verify", "--wait"]).0, 0);
         wait_until("end of warning", Duration::from_secs(30), || {

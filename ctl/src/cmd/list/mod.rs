@@ -139,7 +139,9 @@ pub(super) fn read_list(
     }
     let first = start.last().map_or(&[][..], |line| line.trim_ascii_start());
     let is_array = shape.is_array();
-    let is_json = is_array && array::entries(first, false).is_some();
+    let key = first.strip_prefix(b"{").map(<[u8]>::trim_ascii_start);
+    let is_json = matches!(key, Some([b'"' | b'\'', ..]))
+        || is_array && array::entries(first, false).is_some();
     let table = match selection.columns.is_none() && is_json {
         true => None,
         false => table::find(&start, selection)?,
@@ -357,7 +359,9 @@ mod tests {
             assert!(found[1].starts_with("2 error : incomplete"), "{found:?}");
             assert_eq!(found[2], format!("3 {B} name=\"n\""));
         }
-        assert!(read("{\"cid\":")[0].starts_with("1 error : incomplete"));
+        for cut in ["{\"cid\":", &format!(r#"{{"pins":["{A}","{B}""#)] {
+            assert!(read(cut)[0].starts_with("1 error : incomplete"), "{cut}");
+        }
     }
 
     #[test]

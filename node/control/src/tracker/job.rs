@@ -197,7 +197,8 @@ async fn reconcile(
         Desired::Nothing => return JobResult::NotNeeded,
     };
     let (ipfs, ledger) = (&context.parts.ipfs, &context.ledger);
-    if job.is_local() && (ledger.is_damaged(seq) || !ipfs.may_pin_local(cid).await) {
+    let needs_hash = || ledger.needs_hash(&**ipfs, seq, &cid);
+    if job.is_local() && (needs_hash() || !ipfs.may_pin_local(cid).await) {
         return JobResult::BlocksMissing;
     }
     let observed = match context.observe(seq, cid).await {
@@ -227,7 +228,7 @@ async fn reconcile(
         (None, _) => JobResult::NotNeeded,
     };
     match (result, desired) {
-        (JobResult::Pinned, Desired::Hold { spec, .. }) if ledger.is_damaged(seq) => {
+        (JobResult::Pinned, Desired::Hold { spec, .. }) if needs_hash() => {
             Box::pin(context.repair(seq, spec)).await
         }
         (JobResult::Pinned, _) if confirms => {
@@ -277,7 +278,7 @@ impl JobContext {
         self.pin(job, spec, mode, observed).await
     }
 
-    /// Hashes a damaged copy, and fetches its bad blocks.
+    /// Hashes a copy that may be damaged, and fetches its bad blocks.
     async fn repair(&self, seq: PinSeq, spec: &PinSpec) -> JobResult {
         let ipfs = &*self.parts.ipfs;
         let hashing = self.ledger.hashing(ipfs, seq, spec, Repair::Fetch);
@@ -287,6 +288,12 @@ impl JobContext {
                 let (damage, cid) = (report.damage.unwrap_or_default(), spec.cid);
                 let error = format!("{damage}; run `ipfs-cluster-ctl verify {cid}`");
                 JobResult::failed(PinPhase::PinError, error)
+            }
+            // Only Kubo can read some blocks, and nothing shows that this copy is damaged.
+            Err(IpfsError::Rejected(_))
+                if !self.ledger.is_damaged(seq) && !self.ledger.is_damaged_root(&spec.cid) =>
+            {
+                JobResult::Pinned
             }
             Err(e) => JobResult::ipfs_failed(PinPhase::PinError, &e),
         }

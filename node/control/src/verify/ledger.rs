@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use hashlink::LinkedHashMap;
+use hashlink::{LinkedHashMap, LinkedHashSet};
 use ipfs_cluster_ipfs::{
     IpfsError, IpfsNode,
     embedded::PinDepth,
@@ -16,7 +16,7 @@ use ipfs_cluster_ipfs::{
 };
 use ipfs_cluster_protocol::{
     id::{Cid, PinSeq},
-    pin::{PinSpec, PinType},
+    pin::{PinMode, PinSpec, PinType},
     rpc::DamageEvent,
 };
 use parking_lot::Mutex;
@@ -31,7 +31,7 @@ const HASH_AGE_MAX: Duration = Duration::from_secs(3600);
 const PERIOD: Duration = Duration::from_secs(300);
 /// Maximum number of periods.
 const PERIODS_MAX: usize = 512;
-/// Maximum number of damaged copies whose lost block is known.
+/// Maximum number of damaged copies whose lost block is known, and of damaged roots.
 const LOST_BLOCKS_MAX: usize = 4096;
 /// Maximum number of remembered updates. Others need a hash of the whole copy.
 const UPDATES_MAX: usize = 4096;
@@ -64,6 +64,8 @@ struct Sets {
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
     lost_blocks: LinkedHashMap<PinSeq, Cid>,
+    /// Roots whose last hash has failed. They outlast an unpin, because the node may keep their blocks.
+    damaged_roots: LinkedHashSet<Cid>,
     /// Copies that were pinned by their difference to a CID, with the time.
     updates: LinkedHashMap<PinSeq, (Cid, Instant)>,
 }
@@ -205,6 +207,28 @@ impl CopyLedger {
         Some(self.corrupt_blocks.lock().first()?.cid)
     }
 
+    pub(crate) fn is_damaged_root(&self, cid: &Cid) -> bool {
+        self.sets.lock().damaged_roots.contains(cid)
+    }
+
+    pub(super) fn damaged_roots(&self) -> Vec<Cid> {
+        self.sets.lock().damaged_roots.iter().copied().collect()
+    }
+
+    pub(super) fn add_damaged_root(&self, cid: Cid) {
+        let roots = &mut self.sets.lock().damaged_roots;
+        roots.insert(cid);
+        if roots.len() > LOST_BLOCKS_MAX {
+            roots.pop_front();
+        }
+    }
+
+    /// Returns whether a copy counts as pinned only after a hash. Kubo accepts its corrupt blocks for a new pin.
+    pub(crate) fn needs_hash(&self, node: &dyn IpfsNode, seq: PinSeq, cid: &Cid) -> bool {
+        let is_suspect = self.is_damaged_root(cid) || self.first_corrupt_block().is_some();
+        self.is_damaged(seq) || is_suspect && !node.stored_blocks().hashes_new_pins()
+    }
+
     /// Returns the first damaged copies.
     pub(super) fn damaged(&self, limit: usize) -> Vec<u64> {
         self.sets.lock().damaged.iter().take(limit).collect()
@@ -304,8 +328,12 @@ impl Hashing<'_> {
             if self.is_known {
                 ledger.remove_damaged(seq);
             }
+            if spec.mode == PinMode::Recursive {
+                ledger.sets.lock().damaged_roots.remove(&spec.cid);
+            }
             return Ok(report);
         };
+        ledger.add_damaged_root(spec.cid);
         ledger.forget_hash(seq);
         if !was_damaged {
             ledger.add_damaged(&[seq.0].into_iter().collect());

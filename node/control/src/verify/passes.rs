@@ -16,6 +16,7 @@ use ipfs_cluster_protocol::{
         query::Query,
         verify::{PeerVerification, VerifySelection, VerifyState},
     },
+    id::Cid,
     rpc::VerifyAction,
     state::{PinSet, StateHeader, query},
     time::{Timestamp, millis},
@@ -106,6 +107,8 @@ pub(super) struct Saved {
     repairs: Repairs,
     #[serde(default)]
     corrupt_blocks: Vec<CorruptBlock>,
+    #[serde(default)]
+    damaged_roots: Vec<Cid>,
 }
 
 #[derive(Debug)]
@@ -206,6 +209,9 @@ impl Passes {
         let damaged = saved.damaged.into_iter().collect();
         cluster.ledger().add_damaged(&damaged);
         *cluster.ledger().corrupt_blocks.lock() = saved.corrupt_blocks;
+        for root in saved.damaged_roots {
+            cluster.ledger().add_damaged_root(root);
+        }
         saved.times.is_suspect |= *cluster.ipfs().damage_reports().borrow() > 0;
         saved.times.first_start.get_or_insert_with(wall_clock);
         let entries = saved.passes.into_iter().map(|record| {
@@ -398,6 +404,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
                 passes: state.entries.iter().map(|e| e.pass.snapshot()).collect(),
                 damaged: cluster.ledger().damaged(SAVED_DAMAGED_MAX),
                 corrupt_blocks: cluster.ledger().corrupt_blocks.lock().clone(),
+                damaged_roots: cluster.ledger().damaged_roots(),
             });
             if let Ok(saved) = saved {
                 file.save(saved).await;

@@ -200,7 +200,8 @@ impl Reconciler {
         if is_same_copy && !needs_size && !is_lost && self.phase(seq) == Some(PinPhase::Pinned) {
             return;
         }
-        if is_pinned && !is_running && !is_lost && !needs_size {
+        let is_suspect = is_lost || ledger.is_damaged_root(&spec.cid);
+        if is_pinned && !is_running && !is_suspect && !needs_size {
             // A pin that existed before this peer ordered it stays foreign, because `owned_pins`
             // has no record of it.
             let failures = self.tasks.get(&seq).map_or(0, |task| task.failures);
