@@ -197,7 +197,11 @@ async fn reconcile(
         Desired::Nothing => return JobResult::NotNeeded,
     };
     let (ipfs, ledger) = (&context.parts.ipfs, &context.ledger);
-    let needs_hash = || ledger.needs_hash(&**ipfs, seq, &cid);
+    let holds = matches!(desired, Desired::Hold { .. });
+    if holds {
+        ledger.begin_pin(cid);
+    }
+    let needs_hash = || holds && ledger.needs_hash(seq, &cid);
     if job.is_local() && (needs_hash() || !ipfs.may_pin_local(cid).await) {
         return JobResult::BlocksMissing;
     }
@@ -288,12 +292,6 @@ impl JobContext {
                 let (damage, cid) = (report.damage.unwrap_or_default(), spec.cid);
                 let error = format!("{damage}; run `ipfs-cluster-ctl verify {cid}`");
                 JobResult::failed(PinPhase::PinError, error)
-            }
-            // Only Kubo can read some blocks, and nothing shows that this copy is damaged.
-            Err(IpfsError::Rejected(_))
-                if !self.ledger.is_damaged(seq) && !self.ledger.is_damaged_root(&spec.cid) =>
-            {
-                JobResult::Pinned
             }
             Err(e) => JobResult::ipfs_failed(PinPhase::PinError, &e),
         }

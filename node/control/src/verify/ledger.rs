@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use hashlink::{LinkedHashMap, LinkedHashSet};
+use hashlink::LinkedHashMap;
 use ipfs_cluster_ipfs::{
     IpfsError, IpfsNode,
     embedded::PinDepth,
@@ -21,6 +21,7 @@ use ipfs_cluster_protocol::{
 };
 use parking_lot::Mutex;
 use roaring::RoaringTreemap;
+use serde::{Deserialize, Serialize};
 use tokio::{sync::Notify, time::Instant};
 
 use super::{corrupt::CorruptBlock, events::EventQueue};
@@ -31,7 +32,7 @@ const HASH_AGE_MAX: Duration = Duration::from_secs(3600);
 const PERIOD: Duration = Duration::from_secs(300);
 /// Maximum number of periods.
 const PERIODS_MAX: usize = 512;
-/// Maximum number of damaged copies whose lost block is known, and of damaged roots.
+/// Maximum number of damaged copies whose lost block is known, and of suspect roots.
 const LOST_BLOCKS_MAX: usize = 4096;
 /// Maximum number of remembered updates. Others need a hash of the whole copy.
 const UPDATES_MAX: usize = 4096;
@@ -64,10 +65,19 @@ struct Sets {
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
     lost_blocks: LinkedHashMap<PinSeq, Cid>,
-    /// Roots whose last hash has failed. They outlast an unpin, because the node may keep their blocks.
-    damaged_roots: LinkedHashSet<Cid>,
+    /// Entries outlast an unpin, because Kubo may keep the blocks.
+    roots: LinkedHashMap<Cid, SuspectRoot>,
     /// Copies that were pinned by their difference to a CID, with the time.
     updates: LinkedHashMap<PinSeq, (Cid, Instant)>,
+}
+
+/// Reason to hash a root before it counts as pinned on Kubo, which accepts its corrupt blocks for a new pin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum SuspectRoot {
+    /// Its last hash has failed.
+    Damaged,
+    /// A job began to pin it while a corrupt block was known.
+    Unhashed,
 }
 
 /// Whole copies whose hashes expire together.
@@ -88,6 +98,8 @@ pub(crate) struct Hashing<'a> {
     pub(super) walk: PinWalk<'a>,
     /// Whether the tracker already repairs the copy, and reports the events.
     pub(crate) is_known: bool,
+    /// Whether the node would accept the damage for a new pin.
+    keeps_damage: bool,
 }
 
 impl CopyLedger {
@@ -108,6 +120,7 @@ impl CopyLedger {
             spec,
             walk,
             is_known: self.is_damaged(seq),
+            keeps_damage: !node.stored_blocks().hashes_new_pins(),
         }
     }
 
@@ -207,26 +220,34 @@ impl CopyLedger {
         Some(self.corrupt_blocks.lock().first()?.cid)
     }
 
-    pub(crate) fn is_damaged_root(&self, cid: &Cid) -> bool {
-        self.sets.lock().damaged_roots.contains(cid)
+    pub(super) fn suspect_roots(&self) -> Vec<(Cid, SuspectRoot)> {
+        let roots = &self.sets.lock().roots;
+        roots.iter().map(|(cid, reason)| (*cid, *reason)).collect()
     }
 
-    pub(super) fn damaged_roots(&self) -> Vec<Cid> {
-        self.sets.lock().damaged_roots.iter().copied().collect()
-    }
-
-    pub(super) fn add_damaged_root(&self, cid: Cid) {
-        let roots = &mut self.sets.lock().damaged_roots;
-        roots.insert(cid);
+    pub(super) fn add_suspect_root(&self, cid: Cid, reason: SuspectRoot) {
+        let roots = &mut self.sets.lock().roots;
+        if reason == SuspectRoot::Damaged || !roots.contains_key(&cid) {
+            roots.insert(cid, reason);
+        }
         if roots.len() > LOST_BLOCKS_MAX {
             roots.pop_front();
         }
     }
 
-    /// Returns whether a copy counts as pinned only after a hash. Kubo accepts its corrupt blocks for a new pin.
-    pub(crate) fn needs_hash(&self, node: &dyn IpfsNode, seq: PinSeq, cid: &Cid) -> bool {
-        let is_suspect = self.is_damaged_root(cid) || self.first_corrupt_block().is_some();
-        self.is_damaged(seq) || is_suspect && !node.stored_blocks().hashes_new_pins()
+    /// Records that a job begins to pin a root.
+    pub(crate) fn begin_pin(&self, cid: Cid) {
+        if self.first_corrupt_block().is_some() {
+            self.add_suspect_root(cid, SuspectRoot::Unhashed);
+        }
+    }
+
+    /// Returns whether a copy counts as pinned only after a hash.
+    pub(crate) fn needs_hash(&self, seq: PinSeq, cid: &Cid) -> bool {
+        let reason = self.sets.lock().roots.get(cid).copied();
+        self.is_damaged(seq)
+            || reason == Some(SuspectRoot::Damaged)
+            || reason.is_some() && self.first_corrupt_block().is_some()
     }
 
     /// Returns the first damaged copies.
@@ -328,12 +349,18 @@ impl Hashing<'_> {
             if self.is_known {
                 ledger.remove_damaged(seq);
             }
-            if spec.mode == PinMode::Recursive {
-                ledger.sets.lock().damaged_roots.remove(&spec.cid);
+            let roots = &mut ledger.sets.lock().roots;
+            // A direct pin says nothing about the blocks below its root.
+            if spec.mode == PinMode::Recursive
+                || roots.get(&spec.cid) != Some(&SuspectRoot::Damaged)
+            {
+                roots.remove(&spec.cid);
             }
             return Ok(report);
         };
-        ledger.add_damaged_root(spec.cid);
+        if self.keeps_damage {
+            ledger.add_suspect_root(spec.cid, SuspectRoot::Damaged);
+        }
         ledger.forget_hash(seq);
         if !was_damaged {
             ledger.add_damaged(&[seq.0].into_iter().collect());

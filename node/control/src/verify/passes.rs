@@ -35,6 +35,7 @@ use tokio::{
 use super::{
     Settings,
     corrupt::{self, CorruptBlock},
+    ledger::SuspectRoot,
     pass::{Pass, PassRecord, Throttle},
     repairs::Repairs,
     selection::Position,
@@ -108,7 +109,7 @@ pub(super) struct Saved {
     #[serde(default)]
     corrupt_blocks: Vec<CorruptBlock>,
     #[serde(default)]
-    damaged_roots: Vec<Cid>,
+    suspect_roots: Vec<(Cid, SuspectRoot)>,
 }
 
 #[derive(Debug)]
@@ -209,8 +210,8 @@ impl Passes {
         let damaged = saved.damaged.into_iter().collect();
         cluster.ledger().add_damaged(&damaged);
         *cluster.ledger().corrupt_blocks.lock() = saved.corrupt_blocks;
-        for root in saved.damaged_roots {
-            cluster.ledger().add_damaged_root(root);
+        for (root, reason) in saved.suspect_roots {
+            cluster.ledger().add_suspect_root(root, reason);
         }
         saved.times.is_suspect |= *cluster.ipfs().damage_reports().borrow() > 0;
         saved.times.first_start.get_or_insert_with(wall_clock);
@@ -404,7 +405,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
                 passes: state.entries.iter().map(|e| e.pass.snapshot()).collect(),
                 damaged: cluster.ledger().damaged(SAVED_DAMAGED_MAX),
                 corrupt_blocks: cluster.ledger().corrupt_blocks.lock().clone(),
-                damaged_roots: cluster.ledger().damaged_roots(),
+                suspect_roots: cluster.ledger().suspect_roots(),
             });
             if let Ok(saved) = saved {
                 file.save(saved).await;

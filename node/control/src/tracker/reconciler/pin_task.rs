@@ -200,7 +200,7 @@ impl Reconciler {
         if is_same_copy && !needs_size && !is_lost && self.phase(seq) == Some(PinPhase::Pinned) {
             return;
         }
-        let is_suspect = is_lost || ledger.is_damaged_root(&spec.cid);
+        let is_suspect = is_lost || ledger.needs_hash(seq, &spec.cid);
         if is_pinned && !is_running && !is_suspect && !needs_size {
             // A pin that existed before this peer ordered it stays foreign, because `owned_pins`
             // has no record of it.
