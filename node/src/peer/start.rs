@@ -348,8 +348,8 @@ impl Components {
         let sampler = sampler.with_certificates(self.cluster.https().clone());
         let sampler = sampler.with_verification(&self.cluster);
         monitor::start_publishing(sampler, &self.net, &self.monitor, &mut workers);
+        self.start_verification(&mut workers).await;
         self.start_tracker(inbox, &mut workers);
-        self.start_verification(&mut workers);
         workers.spawn(
             "own checks",
             self.cluster.clone().run_own_checks(self.config.clone()),
@@ -387,14 +387,19 @@ impl Components {
         }
     }
 
-    fn start_verification(&self, workers: &mut Tasks) {
+    async fn start_verification(&self, workers: &mut Tasks) {
         let file = self.consensus.data_dir().path().join(verify::FILE_NAME);
         let interval = match &self.config.ipfs {
             IpfsConnector::Embedded(ipfs) => ipfs.check_interval,
             IpfsConnector::Http(ipfs) => ipfs.check_interval,
         };
         let settings = verify::Settings::new(file, interval, self.config.repair.pins_per_second);
-        let run = verify::run(self.cluster.clone(), settings, self.env.clone());
+        let run = Box::pin(verify::load(
+            self.cluster.clone(),
+            settings,
+            self.env.clone(),
+        ))
+        .await;
         workers.spawn("verification", run);
     }
 

@@ -95,7 +95,7 @@ pub(crate) fn verify_after_corrupt_read() {
         let lost = "unexpectedly_unpinned";
         cluster.wait_for_status(0, &cid, lost, 1).await;
         // Kubo accepts the corrupt block for a new pin.
-        assert_eq!(peer.ctl(&["pin", "rm", &cid]).0, 0);
+        assert_eq!(peer.ctl(&["pin", "rm", "--wait", &cid]).0, 0);
         assert_eq!(peer.ctl(&["pin", "add", "--no-status", &cid]).0, 0);
         peer.wait_for_ctl(&["status", &cid], "ipfs-cluster-ctl verify")
             .await;

@@ -1,4 +1,4 @@
-//! Follows the corrupt blocks that reads have found on Kubo.
+//! Follows the corrupt blocks that reads and hashes have found on Kubo.
 //!
 //! Kubo keeps such a block, and does not know its pins. Its first report therefore schedules a pass.
 //!

@@ -4,7 +4,10 @@
 
 use std::{
     collections::VecDeque,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -12,7 +15,7 @@ use hashlink::LinkedHashMap;
 use ipfs_cluster_ipfs::{
     IpfsError, IpfsNode,
     embedded::PinDepth,
-    integrity::{PinReport, PinWalk, Repair},
+    integrity::{BlockEvent, BlockState, PinReport, PinWalk, Repair, StoredBlocks},
 };
 use ipfs_cluster_protocol::{
     id::{Cid, PinSeq},
@@ -22,7 +25,10 @@ use ipfs_cluster_protocol::{
 use parking_lot::Mutex;
 use roaring::RoaringTreemap;
 use serde::{Deserialize, Serialize};
-use tokio::{sync::Notify, time::Instant};
+use tokio::{
+    sync::{Notify, broadcast},
+    time::Instant,
+};
 
 use super::{corrupt::CorruptBlock, events::EventQueue};
 
@@ -74,7 +80,7 @@ struct Sets {
 /// Reason to hash a root before it counts as pinned on Kubo, which accepts its corrupt blocks for a new pin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum SuspectRoot {
-    /// Its last hash has failed.
+    /// The last hash has failed.
     Damaged,
     /// A job began to pin it while a corrupt block was known.
     Unhashed,
@@ -98,8 +104,8 @@ pub(crate) struct Hashing<'a> {
     pub(super) walk: PinWalk<'a>,
     /// Whether the tracker already repairs the copy, and reports the events.
     pub(crate) is_known: bool,
-    /// Whether the node would accept the damage for a new pin.
-    keeps_damage: bool,
+    stored: Arc<dyn StoredBlocks>,
+    block_events: broadcast::Sender<BlockEvent>,
 }
 
 impl CopyLedger {
@@ -120,7 +126,8 @@ impl CopyLedger {
             spec,
             walk,
             is_known: self.is_damaged(seq),
-            keeps_damage: !node.stored_blocks().hashes_new_pins(),
+            stored: node.stored_blocks(),
+            block_events: node.block_events(),
         }
     }
 
@@ -231,7 +238,12 @@ impl CopyLedger {
             roots.insert(cid, reason);
         }
         if roots.len() > LOST_BLOCKS_MAX {
-            roots.pop_front();
+            let unhashed = roots
+                .iter()
+                .find(|(_, reason)| **reason == SuspectRoot::Unhashed);
+            if let Some((&oldest, _)) = unhashed.or(roots.front()) {
+                roots.remove(&oldest);
+            }
         }
     }
 
@@ -358,19 +370,31 @@ impl Hashing<'_> {
             }
             return Ok(report);
         };
-        if self.keeps_damage {
+        if !self.stored.hashes_new_pins() {
             ledger.add_suspect_root(spec.cid, SuspectRoot::Damaged);
         }
         ledger.forget_hash(seq);
         if !was_damaged {
             ledger.add_damaged(&[seq.0].into_iter().collect());
         }
-        let mut sets = ledger.sets.lock();
-        sets.lost_blocks.insert(seq, lost_block);
-        if sets.lost_blocks.len() > LOST_BLOCKS_MAX {
-            sets.lost_blocks.pop_front();
-        }
+        self.report_lost_block(lost_block).await;
         Ok(report)
+    }
+
+    /// Records a block of this copy. Other pins can contain it, too, if Kubo keeps its corrupt bytes.
+    async fn report_lost_block(&self, cid: Cid) {
+        {
+            let blocks = &mut self.ledger.sets.lock().lost_blocks;
+            blocks.insert(self.seq, cid);
+            if blocks.len() > LOST_BLOCKS_MAX {
+                blocks.pop_front();
+            }
+        }
+        if self.block_events.receiver_count() > 0
+            && self.stored.read(&[cid]).await == Ok(vec![BlockState::Corrupt])
+        {
+            let _ = self.block_events.send(BlockEvent::KeptCorrupt(cid));
+        }
     }
 }
 

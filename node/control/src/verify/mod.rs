@@ -20,6 +20,7 @@ mod selection;
 
 use std::{path::PathBuf, time::Duration};
 
+use futures::future::BoxFuture;
 use ipfs_cluster_runtime::env::Env;
 
 use crate::cluster::Cluster;
@@ -68,13 +69,21 @@ pub(crate) struct Verifier {
 
 /// Runs the passes and sends the events until the peer stops. Starts after the recovery.
 pub async fn run(cluster: Cluster, settings: Settings, env: Env) {
-    let verifier = cluster.verifier();
-    let file = verifier.passes.load(&cluster, &settings, &env).await;
-    let _open = verifier.checks.open();
-    tokio::join!(
-        passes::run(&cluster, &settings, file),
-        events::follow_blocks(&cluster),
-        corrupt::follow(&cluster),
-        events::distribute(&cluster),
-    );
+    load(cluster, settings, env).await.await;
+}
+
+/// Reads the known damage, which the tracker needs for its first scan. Returns the rest of [`run`].
+#[doc(hidden)]
+pub async fn load(cluster: Cluster, settings: Settings, env: Env) -> BoxFuture<'static, ()> {
+    let passes = &cluster.verifier().passes;
+    let file = passes.load(&cluster, &settings, &env).await;
+    Box::pin(async move {
+        let _open = cluster.verifier().checks.open();
+        tokio::join!(
+            passes::run(&cluster, &settings, file),
+            events::follow_blocks(&cluster),
+            corrupt::follow(&cluster),
+            events::distribute(&cluster),
+        );
+    })
 }

@@ -209,6 +209,8 @@ impl Passes {
             SavedFile::<Saved>::open(settings.file.clone(), "verify", env).await;
         let damaged = saved.damaged.into_iter().collect();
         cluster.ledger().add_damaged(&damaged);
+        // A crash may have interrupted the hash of a new pin before its root was saved.
+        saved.times.is_suspect |= !saved.corrupt_blocks.is_empty();
         *cluster.ledger().corrupt_blocks.lock() = saved.corrupt_blocks;
         for (root, reason) in saved.suspect_roots {
             cluster.ledger().add_suspect_root(root, reason);

@@ -212,7 +212,7 @@ impl Reconciler {
         } else if !self.is_in_progress(seq, goal) {
             let phase = if is_lost {
                 PinPhase::UnexpectedlyUnpinned
-            } else if is_pinned && needs_size {
+            } else if is_pinned && needs_size && !is_suspect {
                 PinPhase::Pinned
             } else {
                 PinPhase::PinQueued
