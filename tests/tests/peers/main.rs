@@ -230,6 +230,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         verify::verify_after_corrupt_read,
     ),
     (
+        "new_pin_with_a_corrupt_block_of_kubo_is_damaged",
+        KUBO,
+        verify::hash_new_pin,
+    ),
+    (
         "proxy_hashes_the_reads_of_kubo",
         KUBO,
         verify::hash_reads_of_proxy,

@@ -110,6 +110,23 @@ pub(crate) fn verify_after_corrupt_read() {
     });
 }
 
+pub(crate) fn hash_new_pin() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let (peer, data) = (&cluster.peers[0], random_bytes(600_000));
+        let cid = http::add(peer.rest_port(), "", &data).await;
+        kubo.run(&["files", "cp", &format!("/ipfs/{cid}"), "/file"]);
+        let directory = kubo.run(&["files", "stat", "--hash", "/"]);
+        flip_stored_bit(&kubo.repo().join("blocks"), &data[300_000..300_032]);
+        assert_eq!(peer.ctl(&["verify", &cid]).0, 4);
+        assert_eq!(peer.ctl(&["pin", "add", "--no-status", &directory]).0, 0);
+        let lost = "unexpectedly_unpinned";
+        cluster.wait_for_status(0, &directory, lost, 1).await;
+    });
+}
+
 pub(crate) fn hash_paths() {
     run_test(async {
         let (kubo, dir) = (KuboDaemon::dht_server(), tempfile::tempdir().unwrap());

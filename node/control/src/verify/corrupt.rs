@@ -1,6 +1,7 @@
 //! Follows the corrupt blocks that reads and hashes have found on Kubo.
 //!
-//! Kubo keeps such a block, and does not know its pins. Its first report therefore schedules a pass.
+//! Kubo keeps such a block, and does not know its pins. Its first report therefore schedules a pass, also
+//! during another one.
 //!
 //! **Invariant:** the overview warns until the block is whole, or until it is gone and a later pass over all pins has
 //! ended.

@@ -390,7 +390,15 @@ impl Hashing<'_> {
                 blocks.pop_front();
             }
         }
-        if self.block_events.receiver_count() > 0
+        // A further report would require another pass, although this copy is known.
+        let is_known = self
+            .ledger
+            .corrupt_blocks
+            .lock()
+            .iter()
+            .any(|block| block.cid == cid);
+        if !is_known
+            && self.block_events.receiver_count() > 0
             && self.stored.read(&[cid]).await == Ok(vec![BlockState::Corrupt])
         {
             let _ = self.block_events.send(BlockEvent::KeptCorrupt(cid));
