@@ -3,17 +3,18 @@
 //! **Invariants:** the source is untrusted, so the node stores only blocks that match their CIDs. A
 //! copy requests no block that the node has, and so continues after an interruption.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::{
     FutureExt, StreamExt, TryStreamExt,
-    future::ready,
+    future::{FusedFuture, ready},
     stream::{self, BoxStream, FuturesUnordered},
 };
 use ipfs_cluster_protocol::{
     content::{Block, hash::verify, links::links},
     id::Cid,
 };
+use tokio::time::timeout;
 
 use crate::{
     BlockSource, IpfsError, IpfsNode, PinProgress,
@@ -22,6 +23,8 @@ use crate::{
     integrity::{BATCH_BLOCKS_MAX, BlockState, StoredBlocks},
 };
 
+/// Time that a request gets after a complete copy. Kubo sends its first line meanwhile, which makes a cancellation cheap.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of blocks that are requested concurrently.
 pub(crate) const CONCURRENT_FETCHES: usize = 8;
 /// Size in bytes of the blocks that wait for a write, from which no further block is requested.
@@ -198,7 +201,7 @@ pub async fn with_copy<F: Future<Output = Result<(), IpfsError>>>(
     copy: impl Future<Output = Result<(), IpfsError>>,
     is_final: impl Fn(&IpfsError) -> bool,
 ) -> Result<(), IpfsError> {
-    let (mut first, mut copy) = (Box::pin(request()), Box::pin(copy));
+    let (mut first, mut copy) = (Box::pin(request().fuse()), Box::pin(copy));
     tokio::select! {
         biased;
         result = &mut first => match result {
@@ -211,6 +214,9 @@ pub async fn with_copy<F: Future<Output = Result<(), IpfsError>>>(
         copied = &mut copy => if let Err(of_copy) = copied {
             return first.await.map_err(|e| cause(e, of_copy));
         },
+    }
+    if !first.is_terminated() && timeout(FIRST_REQUEST_TIMEOUT, &mut first).await == Ok(Ok(())) {
+        return Ok(());
     }
     // The first request may have missed a block that arrived while its search began.
     drop(first);

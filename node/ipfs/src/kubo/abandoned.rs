@@ -3,12 +3,16 @@
 //! `pin/add` first removes an existing pin of its CID. Until Kubo notices the closed connection, an abandoned request
 //! can therefore remove the pin that another one has made. `diag/cmds` shows when Kubo has canceled it.
 //!
-//! **Invariant:** while Kubo lists an abandoned request as active, `pin`, `unpin` and `pin_mode` of its CID wait.
+//! **Invariant:** `pin`, `unpin` and `pin_mode` of a CID wait until Kubo no longer lists a request that it has received.
+//! If the arrival is unknown or Kubo refuses the list, they wait until [`GRACE`] after a later response of Kubo.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    time::Duration,
+};
 
 use ipfs_cluster_protocol::{id::Cid, limits::JSON_BODY_BYTES_MAX};
-use parking_lot::{Mutex, Once};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -20,6 +24,8 @@ use crate::IpfsError;
 
 /// Maximum number of remembered requests. A further one replaces the oldest.
 const REQUESTS_MAX: usize = 4096;
+/// Time in which a responsive node reads a request that was sent earlier, and notices its closed connection.
+pub(super) const GRACE: Duration = Duration::from_secs(3);
 /// First and longest pause between two queries.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -27,10 +33,16 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Abandoned requests that may still run.
 #[derive(Debug, Default)]
 pub(super) struct AbandonedPins {
-    /// CID and tag of each request.
-    requests: Mutex<VecDeque<(Cid, u64)>>,
-    /// Warning about a node that does not list its requests.
-    refusal: Once,
+    requests: Mutex<VecDeque<Request>>,
+}
+
+#[derive(Debug)]
+struct Request {
+    cid: Cid,
+    tag: u64,
+    has_arrived: bool,
+    /// Time of the first response to a query that does not list the request.
+    unlisted_since: Option<Instant>,
 }
 
 /// Request that counts as abandoned if it is dropped before [`Self::end`].
@@ -38,6 +50,8 @@ pub(super) struct RunningPin<'a> {
     abandoned: Option<&'a AbandonedPins>,
     cid: Cid,
     pub(super) tag: u64,
+    /// Whether Kubo has begun to respond.
+    pub(super) has_arrived: bool,
 }
 
 impl AbandonedPins {
@@ -46,13 +60,28 @@ impl AbandonedPins {
             abandoned: Some(self),
             cid,
             tag: rand::random(),
+            has_arrived: false,
         }
     }
 
-    fn tags(&self, cid: Cid) -> Vec<u64> {
+    fn tags(&self, is_selected: impl Fn(&Request) -> bool) -> BTreeSet<u64> {
         let requests = self.requests.lock();
-        let own = requests.iter().filter(|(other, _)| *other == cid);
-        own.map(|(_, tag)| *tag).collect()
+        let selected = requests.iter().filter(|request| is_selected(request));
+        selected.map(|request| request.tag).collect()
+    }
+
+    /// Forgets the ended ones of the requests that were abandoned before a query.
+    fn update(&self, earlier: &BTreeSet<u64>, active: Option<&BTreeSet<u64>>) {
+        let now = Instant::now();
+        self.requests.lock().retain_mut(|request| match active {
+            _ if !earlier.contains(&request.tag) => true,
+            Some(active) if active.contains(&request.tag) => {
+                (request.has_arrived, request.unlisted_since) = (true, None);
+                true
+            }
+            Some(_) if request.has_arrived => false,
+            _ => now < *request.unlisted_since.get_or_insert(now) + GRACE,
+        });
     }
 }
 
@@ -69,7 +98,12 @@ impl Drop for RunningPin<'_> {
             if requests.len() >= REQUESTS_MAX {
                 requests.pop_front();
             }
-            requests.push_back((self.cid, self.tag));
+            requests.push_back(Request {
+                cid: self.cid,
+                tag: self.tag,
+                has_arrived: self.has_arrived,
+                unlisted_since: None,
+            });
         }
     }
 }
@@ -77,14 +111,15 @@ impl Drop for RunningPin<'_> {
 impl Kubo {
     /// Waits until no abandoned request can change the pin of a CID.
     pub(super) async fn wait_for_abandoned(&self, cid: Cid) -> Result<(), IpfsError> {
-        let (deadline, mut pause) = (Instant::now() + self.timeouts.request, PAUSE_MIN);
-        let mut tags = self.abandoned.tags(cid);
-        while !tags.is_empty() {
+        let (deadline, mut pause) = (Instant::now() + self.timeouts.request + GRACE, PAUSE_MIN);
+        let mut own = self.abandoned.tags(|request| request.cid == cid);
+        while !own.is_empty() {
+            // The requests of all CIDs share the grace time, for example after an outage of Kubo.
+            let earlier = self.abandoned.tags(|_| true);
             let active = self.active_tags().await?;
-            let ended = Vec::from_iter(tags.extract_if(.., |tag| !active.contains(tag)));
-            let is_left = |(_, tag): &(Cid, u64)| !ended.contains(tag);
-            self.abandoned.requests.lock().retain(is_left);
-            if tags.is_empty() {
+            self.abandoned.update(&earlier, active.as_ref());
+            own = self.abandoned.tags(|request| own.contains(&request.tag));
+            if own.is_empty() {
                 break;
             }
             if Instant::now() >= deadline {
@@ -98,27 +133,24 @@ impl Kubo {
         Ok(())
     }
 
-    /// Returns the tags of the running requests. A node that refuses the query has none.
-    async fn active_tags(&self) -> Result<Vec<u64>, IpfsError> {
+    /// Returns the tags of the running requests, or `None` if the node refuses the query.
+    async fn active_tags(&self) -> Result<Option<BTreeSet<u64>>, IpfsError> {
         let timeout = self.timeouts.request;
         let list = async {
             let response = self.rpc.post(Command::new("diag/cmds"), timeout).await?;
             response.bytes(JSON_BODY_BYTES_MAX, timeout).await
         };
-        let requests: Result<Vec<Value>, _> = match list.await {
+        let requests: Option<Vec<Value>> = match list.await {
             Err(error @ IpfsError::Unreachable(_)) => return Err(error),
-            list => {
-                list.and_then(|list| serde_json::from_slice(&list).map_err(IpfsError::rejected))
-            }
+            list => list
+                .ok()
+                .and_then(|list| serde_json::from_slice(&list).ok()),
         };
-        let requests = requests.unwrap_or_else(|error| {
-            self.abandoned.refusal.call_once(|| {
-                tracing::warn!(%error, "failed to check whether IPFS node has canceled a pin");
-            });
-            Vec::new()
-        });
+        let Some(requests) = requests else {
+            return Ok(None);
+        };
         let active = requests.iter().filter(|request| request["Active"] == true);
         let tags = active.filter_map(|request| request["Options"][TAG_OPTION].as_str());
-        Ok(tags.filter_map(|tag| tag.parse().ok()).collect())
+        Ok(Some(tags.filter_map(|tag| tag.parse().ok()).collect()))
     }
 }

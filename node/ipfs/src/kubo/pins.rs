@@ -7,7 +7,7 @@ use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
 use serde::{Deserialize, de};
 use tokio::time::Instant;
 
-use super::{Kubo, rpc::Command};
+use super::{Kubo, abandoned::RunningPin, rpc::Command};
 use crate::{IpfsError, IpfsNode, IpfsStream, NodePinRequest, PinProgress};
 
 /// Maximum length of a pin name in Kubo, in bytes.
@@ -105,8 +105,8 @@ impl Kubo {
         if !request.name.is_empty() && self.supports_pin_names().await {
             command = command.with_argument("name", truncated_name(&request.name));
         }
-        let running = self.abandoned.begin(request.cid);
-        let pinned = self.send_pin(command.with_tag(running.tag), progress).await;
+        let mut running = self.abandoned.begin(request.cid);
+        let pinned = self.send_pin(command, &mut running, progress).await;
         if !matches!(
             pinned,
             Err(IpfsError::Stalled(_) | IpfsError::Unreachable(_))
@@ -120,16 +120,18 @@ impl Kubo {
     async fn send_pin(
         &self,
         command: Command,
+        running: &mut RunningPin<'_>,
         progress: &mut (dyn FnMut(PinProgress) + Send),
     ) -> Result<(), IpfsError> {
         // A node without progress (js-ipfs) responds when the pin is complete.
-        let started_at = Instant::now();
+        let (command, started_at) = (command.with_tag(running.tag), Instant::now());
         let mut lines = match self.rpc.post(command, self.timeouts.pin).await {
             Err(_) if started_at.elapsed() >= self.timeouts.pin => {
                 return Err(IpfsError::Stalled(self.timeouts.pin));
             }
             response => response?.lines(),
         };
+        running.has_arrived = true;
         let mut seen = PinProgress::default();
         let mut done = false;
         let mut last_progress = Instant::now();

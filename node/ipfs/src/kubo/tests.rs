@@ -13,7 +13,7 @@ use ipfs_cluster_tests::stubs::http_server::{
 };
 use serde::Deserialize;
 
-use super::{pins::version_supports_pin_names, rpc::TAG_OPTION, *};
+use super::{abandoned::GRACE, pins::version_supports_pin_names, rpc::TAG_OPTION, *};
 use crate::{SharedIpfs, connect_origins};
 
 #[derive(Deserialize, Clone)]
@@ -759,6 +759,37 @@ async fn abandoned_request_without_an_end_is_an_error_of_its_cid() {
     let error = node.pin_mode(cid(ROOT)).await.unwrap_err().to_string();
     assert!(error.contains("canceled `pin add`"), "{error}");
     node.pin_mode(cid(OTHER)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_requests_with_an_unknown_end_share_a_grace_time() {
+    // Whether Kubo has begun its response, the status of its list, and whether the next request waits.
+    for (has_arrived, status, waits) in [(true, 200, false), (false, 200, true), (true, 403, true)]
+    {
+        let node = scripted_kubo(move |got| match got.target.split('?').next().unwrap() {
+            "/api/v0/pin/add" => {
+                let head = has_arrived.then(|| chunked_head(200)).into_iter();
+                head.chain([Step::Wait(Duration::from_secs(3600))])
+                    .collect()
+            }
+            "/api/v0/diag/cmds" => plain(status, "[]"),
+            _ => recorded("pin-ls-arg-stream"),
+        });
+        let roots = [cid(ROOT), cid(OTHER)];
+        for root in roots {
+            let first = pin(&node, NodePinRequest::new(root, PinMode::Recursive, ""));
+            assert!(tokio::time::timeout(GRACE, first).await.is_err());
+        }
+        for (root, waits) in roots.into_iter().zip([waits, false]) {
+            let started_at = Instant::now();
+            node.pin_mode(root).await.unwrap();
+            assert_eq!(
+                started_at.elapsed() >= GRACE,
+                waits,
+                "{has_arrived} {status}"
+            );
+        }
+    }
 }
 
 #[test]
