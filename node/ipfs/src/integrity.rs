@@ -99,6 +99,9 @@ pub enum BlockEvent {
     Replaced(Cid),
     /// A read found a corrupt block. The node keeps it, and does not know its pins.
     KeptCorrupt(Cid),
+    /// A read has waited several seconds for a block, whose copy on another node may be corrupt.
+    #[doc(hidden)]
+    Searched(Cid),
 }
 
 /// Blocks on the disk of a node. Denylists do not apply to reads.
@@ -130,6 +133,12 @@ pub trait StoredBlocks: Send + Sync + fmt::Debug {
     /// Returns the links of a stored block that only the node can decode.
     async fn foreign_links(&self, cid: &Cid) -> Result<Vec<Cid>, IpfsError> {
         Err(IpfsError::Rejected(format!("failed to decode block {cid}")))
+    }
+
+    /// Fails unless the node finds all blocks of a DAG on its disk. Needs no block that [`Self::read`] refuses.
+    #[doc(hidden)]
+    async fn check_complete(&self, root: &Cid, _depth: PinDepth) -> Result<(), IpfsError> {
+        Err(IpfsError::Rejected(format!("failed to read {root}")))
     }
 
     /// Pauses after a read in the background, if the node serves clients.
@@ -283,6 +292,14 @@ impl<'a> PinWalk<'a> {
     /// mean that the state of the pin is unknown.
     pub async fn run(&self) -> Result<PinReport, IpfsError> {
         let mut report = PinReport::default();
+        match self.walk(&mut report).await {
+            // A block that the node refuses must not hide the damage before it.
+            Err(IpfsError::Rejected(_)) if report.lost > 0 => Ok(report),
+            result => result.map(|()| report),
+        }
+    }
+
+    async fn walk(&self, report: &mut PinReport) -> Result<(), IpfsError> {
         let turn = &Turn::new(match self.after_packs {
             Some((_, turns)) => Some(turns.lock().await),
             None => None,
@@ -292,7 +309,7 @@ impl<'a> PinWalk<'a> {
                 report.add(cid, &block);
             }
             if report.lost > 0 {
-                return Ok(report);
+                return Ok(());
             }
         }
         let mut unread = Unread {
@@ -345,7 +362,7 @@ impl<'a> PinWalk<'a> {
         if let Some(whole) = self.whole.filter(|_| is_whole_dag) {
             whole.extend(visited);
         }
-        Ok(report)
+        Ok(())
     }
 
     /// Returns the next blocks to read. Leaves come last, in the order of the disk. A running read may find more of them.

@@ -53,6 +53,12 @@ impl<T: Clone + Default + PartialEq + Serialize + DeserializeOwned> SavedFile<T>
         (file, value)
     }
 
+    /// Returns whether the last write has succeeded.
+    #[doc(hidden)]
+    pub fn is_saved(&self) -> bool {
+        self.saved.lock().is_some()
+    }
+
     /// Replaces the content of the file. Returns false if the content is the same.
     pub async fn save(&self, value: T) -> bool {
         if self.saved.lock().as_ref() == Some(&value) {

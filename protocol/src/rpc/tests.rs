@@ -110,6 +110,7 @@ impl Sample {
             RpcRequest::HasUpdated(PinSeq(self.number), self.cid()),
             RpcRequest::HasDag(self.cid(), crate::pin::PinMode::Direct, true),
             RpcRequest::ReplaceHolders(PinSeq(self.number)),
+            RpcRequest::HashBlocks(vec![self.cid()]),
             RpcRequest::Notices(Box::new(Notices {
                 from: self.peer(),
                 urls: (self.text.clone(), String::new()),
@@ -414,6 +415,7 @@ fn check_all_variants_are_listed(request: &RpcRequest, response: &RpcResponse, w
         | RpcRequest::DhtServers
         | RpcRequest::HasUpdated(..)
         | RpcRequest::HasDag(..)
+        | RpcRequest::HashBlocks(_)
         | RpcRequest::ReplaceHolders(_) => {}
         RpcRequest::HashCopy { .. } | RpcRequest::Notices(_) | RpcRequest::HandOverTrash(..) => {}
     }

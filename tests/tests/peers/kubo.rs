@@ -122,6 +122,16 @@ impl KuboDaemon {
         String::from_utf8(output.stdout).unwrap().trim().to_owned()
     }
 
+    /// Waits until the node wants a block of another node.
+    pub(crate) async fn wait_for_search(&self) {
+        let limit = std::time::Duration::from_secs(30);
+        ipfs_cluster_tests::wait_until("Kubo searches", limit, || {
+            let wanted = self.run(&["bitswap", "wantlist"]);
+            std::future::ready((!wanted.is_empty()).then_some(()).ok_or("no wanted block"))
+        })
+        .await;
+    }
+
     pub(crate) fn repo(&self) -> &Path {
         self.repo.path()
     }

@@ -10,6 +10,7 @@ mod acme_proxy;
 mod announcements;
 mod clients;
 mod console;
+mod corrupt;
 mod export;
 mod files;
 mod followers;
@@ -227,12 +228,32 @@ const TESTS: &[(&str, &str, fn())] = &[
     (
         "read_of_a_corrupt_block_of_kubo_starts_a_verification",
         KUBO,
-        verify::verify_after_corrupt_read,
+        corrupt::verify_after_corrupt_read,
     ),
     (
         "new_pin_with_a_corrupt_block_of_kubo_is_damaged",
         KUBO,
-        verify::hash_new_pin,
+        corrupt::hash_new_pin,
+    ),
+    (
+        "running_pin_with_a_dropped_block_of_kubo_is_damaged",
+        KUBO,
+        corrupt::hash_running_pin,
+    ),
+    (
+        "pin_that_only_kubo_can_read_succeeds_after_the_drop",
+        KUBO,
+        corrupt::pin_huge_block,
+    ),
+    (
+        "read_through_another_peer_finds_a_corrupt_block_of_kubo",
+        KUBO,
+        corrupt::read_through_other_peer,
+    ),
+    (
+        "collection_keeps_the_only_copy_whose_pin_kubo_has_lost",
+        KUBO,
+        uploads::collect_after_lost_pin,
     ),
     (
         "proxy_hashes_the_reads_of_kubo",

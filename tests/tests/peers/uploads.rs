@@ -145,14 +145,33 @@ pub(crate) fn collect_despite_waiting_pin() {
         let leaves = kubo.run(&["refs", &cid]);
         kubo.run(&["block", "rm", leaves.lines().next().unwrap()]);
         assert_eq!(peer.ctl(&["pin", "add", "--no-status", &cid]).0, 0);
-        wait_until("Kubo searches", Duration::from_secs(30), || {
-            let wanted = kubo.run(&["bitswap", "wantlist"]);
-            std::future::ready((!wanted.is_empty()).then_some(()).ok_or("no wanted block"))
-        })
-        .await;
+        kubo.wait_for_search().await;
         assert_eq!(peer.ctl(&["ipfs", "gc"]).0, 0);
         peer.wait_for_ctl(&["status", &cid], "no progress for 10s")
             .await;
+    });
+}
+
+pub(crate) fn collect_after_lost_pin() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let (peer, data) = (&cluster.peers[0], random_bytes(400_000));
+        let file = peer.dir.join("file");
+        std::fs::write(&file, &data).unwrap();
+        // The cluster does not know the size of a pin that Kubo had before.
+        let cid = kubo.run(&["add", "-Q", file.to_str().unwrap()]);
+        assert_eq!(peer.ctl(&["pin", "add", "--wait", &cid]).0, 0);
+        kubo.run(&["pin", "rm", &cid]);
+        // The peer refuses the collection until it has restored the pin.
+        wait_until("collection", Duration::from_secs(30), || {
+            let (code, out, err) = peer.ctl(&["ipfs", "gc"]);
+            std::future::ready((code == 0).then_some(()).ok_or(out + &err))
+        })
+        .await;
+        let read = kubo.command().args(["cat", "--offline", &cid]).output();
+        assert!(read.unwrap().stdout == data);
     });
 }
 

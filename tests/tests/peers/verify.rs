@@ -1,14 +1,10 @@
 //! A bit flips in a block of Kubo, which serves the block without a check.
 
-use std::time::Duration;
-
 use ipfs_cluster_ipfs::{
     BlockSource,
     denylist::{Denylist, ENTRY_BY_POSITION, RuleList},
 };
-use ipfs_cluster_tests::{
-    Cluster, Setup, corrupt::flip_stored_bit, http, random_bytes, run_test, wait_until,
-};
+use ipfs_cluster_tests::{Cluster, Setup, corrupt::flip_stored_bit, http, random_bytes, run_test};
 
 use crate::kubo::KuboDaemon;
 
@@ -68,62 +64,6 @@ pub(crate) fn restore_dropped_block() {
         assert_eq!(http::add(peer.rest_port(), "", &data).await, cid);
         let read = kubo.command().args(["cat", "--offline", &cid]).output();
         assert!(read.unwrap().stdout == data);
-    });
-}
-
-pub(crate) fn verify_after_corrupt_read() {
-    run_test(async {
-        let kubo = KuboDaemon::offline();
-        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
-        let mut cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
-        let (peer, data) = (&cluster.peers[0], random_bytes(600_000));
-        let cid = http::add(peer.rest_port(), "", &data).await;
-        assert_eq!(peer.ctl(&["repair", "pause", "--for", "1h"]).0, 0);
-        flip_stored_bit(&kubo.repo().join("blocks"), &data[300_000..300_032]);
-        let proxy = format!("--api=/ip4/127.0.0.1/tcp/{}", peer.proxy_port());
-        let read = kubo.command().args([&proxy, "cat", &cid]).output();
-        assert!(!read.unwrap().status.success());
-        let warning = "has found the corrupt block";
-        let (_, overview, _) = peer.ctl(&["overview"]);
-        assert!(overview.contains(warning), "{overview}");
-
-        assert_eq!(cluster.peers[0].stop().await, Some(0));
-        cluster.restart(0).await;
-        let peer = &cluster.peers[0];
-        peer.wait_for_ctl(&["overview"], warning).await;
-        assert_eq!(peer.ctl(&["repair", "resume"]).0, 0);
-        let lost = "unexpectedly_unpinned";
-        cluster.wait_for_status(0, &cid, lost, 1).await;
-        // Kubo accepts the corrupt block for a new pin.
-        assert_eq!(peer.ctl(&["pin", "rm", "--wait", &cid]).0, 0);
-        assert_eq!(peer.ctl(&["pin", "add", "--no-status", &cid]).0, 0);
-        peer.wait_for_ctl(&["status", &cid], "ipfs-cluster-ctl verify")
-            .await;
-        assert_eq!(http::add(peer.rest_port(), "", &data).await, cid);
-        assert_eq!(peer.ctl(&["verify", "--wait"]).0, 0);
-        wait_until("end of warning", Duration::from_secs(30), || {
-            let (_, overview, _) = peer.ctl(&["overview"]);
-            let has_ended = overview.contains("Status:") && !overview.contains(warning);
-            std::future::ready(has_ended.then_some(()).ok_or(overview))
-        })
-        .await;
-    });
-}
-
-pub(crate) fn hash_new_pin() {
-    run_test(async {
-        let kubo = KuboDaemon::offline();
-        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
-        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
-        let (peer, data) = (&cluster.peers[0], random_bytes(600_000));
-        let cid = http::add(peer.rest_port(), "", &data).await;
-        kubo.run(&["files", "cp", &format!("/ipfs/{cid}"), "/file"]);
-        let directory = kubo.run(&["files", "stat", "--hash", "/"]);
-        flip_stored_bit(&kubo.repo().join("blocks"), &data[300_000..300_032]);
-        assert_eq!(peer.ctl(&["verify", &cid]).0, 4);
-        assert_eq!(peer.ctl(&["pin", "add", "--no-status", &directory]).0, 0);
-        let lost = "unexpectedly_unpinned";
-        cluster.wait_for_status(0, &directory, lost, 1).await;
     });
 }
 

@@ -10,7 +10,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     api::{status::PinTypeFilter, tally::Tally},
     id::PeerId,
-    pin::{Holders, Pin, PinPhase, PinSpec},
+    pin::{Holders, Pin, PinMode, PinPhase, PinSpec},
     rpc::Confirmation,
     time::Timestamp,
 };
@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
 use super::{Cluster, ClusterError, Inner, ItemStream, Sender};
+use crate::tracker::{IpfsPins, SCANNED_PINS_MAX, list_ipfs_pins};
 
 /// Number of pins that are examined at a time.
 const CONCURRENT_PINS: usize = 32;
@@ -64,25 +65,54 @@ impl LateCluster {
 
 impl Cluster {
     pub(super) fn endangered_pins(&self) -> ItemStream<Pin> {
-        let (cluster, silent) = (self.clone(), Arc::default());
-        let examined = self.allocations(PinTypeFilter::ALL).map_ok(move |pin| {
-            let (cluster, silent) = (cluster.clone(), Arc::clone(&silent));
-            async move { Ok(cluster.is_endangered(&pin, &silent).await.then_some(pin)) }
-        });
-        examined
+        let cluster = self.clone();
+        let pins = async move {
+            // The collection of the embedded node reads its pins itself.
+            let listed = match cluster.0.ipfs.has_member_source() {
+                true => None,
+                false => Some(list_ipfs_pins(cluster.0.ipfs.clone(), SCANNED_PINS_MAX).await),
+            };
+            let pins = cluster.allocations(PinTypeFilter::ALL);
+            let shared = Arc::new((cluster, listed, Mutex::default()));
+            pins.map_ok(move |pin| {
+                let shared = shared.clone();
+                async move {
+                    let (cluster, listed, silent) = &*shared;
+                    let is_endangered = !cluster.is_pinned(&pin, listed.as_ref()).await?
+                        && cluster.lacks_copies(&pin, silent).await;
+                    Ok(is_endangered.then_some(pin))
+                }
+            })
+        };
+        stream::once(pins)
+            .flatten()
             .try_buffer_unordered(CONCURRENT_PINS)
             .try_filter_map(|pin| ready(Ok(pin)))
             .boxed()
     }
 
-    /// Only holders that confirm their copies now count. The `silent` ones are not asked again.
-    async fn is_endangered(&self, pin: &Pin, silent: &Mutex<BTreeSet<PeerId>>) -> bool {
-        let local = &self.0.local_peer;
-        let is_pinned = pin.is_held_by(local) && self.own_phase(pin.seq) == Some(PinPhase::Pinned);
-        if is_pinned
-            || pin.spec.holders() == Holders::NoPeer
-            || self.0.ipfs.lacks_block(pin.spec.cid).await
+    /// Returns whether the node protects a copy. Kubo may have lost the pin since the last comparison.
+    async fn is_pinned(&self, pin: &Pin, listed: Option<&IpfsPins>) -> Result<bool, ClusterError> {
+        let is_shown =
+            pin.is_held_by(&self.0.local_peer) && self.own_phase(pin.seq) == Some(PinPhase::Pinned);
+        let Some(listed) = listed.filter(|_| is_shown) else {
+            return Ok(is_shown);
+        };
+        let cid = pin.spec.cid;
+        let covers = |mode: Option<PinMode>| mode.is_some_and(|mode| mode.covers(pin.spec.mode));
+        if covers(listed.listed().and_then(|pins| pins.mode(&cid)))
+            || covers(self.0.ipfs.pin_mode(cid).await?)
         {
+            return Ok(true);
+        }
+        self.0.tracker.recover(cid).await;
+        Ok(false)
+    }
+
+    /// Only holders that confirm their copies now count. The `silent` ones are not asked again.
+    async fn lacks_copies(&self, pin: &Pin, silent: &Mutex<BTreeSet<PeerId>>) -> bool {
+        let local = &self.0.local_peer;
+        if pin.spec.holders() == Holders::NoPeer || self.0.ipfs.lacks_block(pin.spec.cid).await {
             return false;
         }
         let members = self.member_watch().borrow().clone();

@@ -127,6 +127,10 @@ impl Cluster {
                 self.events().record_damage(&peer, events, wall_clock());
                 RpcResponse::Bool(true)
             }
+            RpcRequest::HashBlocks(cids) => {
+                self.hash_blocks(cids).await;
+                RpcResponse::Bool(true)
+            }
             RpcRequest::HandOverTrash(rev, members) => self.0.handover.respond(rev, members).await,
             RpcRequest::HasDag(cid, mode, is_shard) => {
                 let dag = (cid, PinDepth::new(mode, is_shard));

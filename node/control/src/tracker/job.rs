@@ -16,7 +16,6 @@ use ipfs_cluster_ipfs::{
     IpfsError, NodePinRequest, PinProgress, connect_origins,
     copy::{DagPart, Origins},
     embedded::PinDepth,
-    integrity::Repair,
     size::measure,
 };
 use ipfs_cluster_protocol::{
@@ -100,7 +99,7 @@ impl JobResult {
         }
     }
 
-    fn ipfs_failed(phase: PinPhase, e: &IpfsError) -> Self {
+    pub(super) fn ipfs_failed(phase: PinPhase, e: &IpfsError) -> Self {
         Self::Failed {
             phase,
             failure: failure_of(e),
@@ -198,12 +197,16 @@ async fn reconcile(
     };
     let (ipfs, ledger) = (&context.parts.ipfs, &context.ledger);
     let holds = matches!(desired, Desired::Hold { .. });
-    if holds {
-        ledger.begin_pin(cid);
-    }
+    let _pinning = holds.then(|| ledger.suspects.begin_pin(cid));
     let needs_hash = || holds && ledger.needs_hash(seq, &cid);
     if job.is_local() && (needs_hash() || !ipfs.may_pin_local(cid).await) {
         return JobResult::BlocksMissing;
+    }
+    // After a crash, a pin that Kubo has completed needs its hash, too.
+    if needs_hash() && !ledger.suspects.wait_for_save().await {
+        let error =
+            "failed to save the state of the verification in time; check the disk of the peer";
+        return JobResult::failed(error_phase, error.to_owned());
     }
     let observed = match context.observe(seq, cid).await {
         Ok(observed) => observed,
@@ -280,21 +283,6 @@ impl JobContext {
             Observed::Unpinned => spec.mode,
         };
         self.pin(job, spec, mode, observed).await
-    }
-
-    /// Hashes a copy that may be damaged, and fetches its bad blocks.
-    async fn repair(&self, seq: PinSeq, spec: &PinSpec) -> JobResult {
-        let ipfs = &*self.parts.ipfs;
-        let hashing = self.ledger.hashing(ipfs, seq, spec, Repair::Fetch);
-        match hashing.starting_at_lost_block().run().await {
-            Ok(report) if report.lost == 0 => JobResult::Pinned,
-            Ok(report) => {
-                let (damage, cid) = (report.damage.unwrap_or_default(), spec.cid);
-                let error = format!("{damage}; run `ipfs-cluster-ctl verify {cid}`");
-                JobResult::failed(PinPhase::PinError, error)
-            }
-            Err(e) => JobResult::ipfs_failed(PinPhase::PinError, &e),
-        }
     }
 
     /// Shows the attempt in the status table. After a failure, the table keeps the phase until the

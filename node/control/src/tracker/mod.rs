@@ -27,6 +27,7 @@ mod owned_pins;
 mod queue;
 mod received;
 mod reconciler;
+mod repair;
 mod scan;
 mod tenant_pins;
 #[cfg(test)]
@@ -58,8 +59,11 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::base::is_whole_copy;
 pub use self::owned_pins::owns_pins;
+pub(crate) use self::{
+    base::is_whole_copy,
+    scan::{IpfsPins, SCANNED_PINS_MAX, list_ipfs_pins},
+};
 use self::{owned_pins::OwnedPins, reconciler::Reconciler, workers::Workers};
 use crate::{config, status::StatusTables, verify::CopyLedger};
 

@@ -55,8 +55,6 @@ const CHANGES_INTERVAL: Duration = Duration::from_millis(20);
 const STATE_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Pause if no work is scheduled.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Maximum number of pins of the IPFS node that a scan after a start compares.
-const SCANNED_PINS_MAX: usize = 16 << 20;
 
 /// Event loop. Everything except the number of failures can be restored from the state and the IPFS
 /// node.
@@ -463,7 +461,7 @@ impl Reconciler {
             tokio::spawn(super::mutations::unpin_unknown(self.context.parts.clone()));
         }
         let max = match rebuilds_table {
-            true => SCANNED_PINS_MAX,
+            true => scan::SCANNED_PINS_MAX,
             false => self.context.parts.listed_pins_max,
         };
         let listing = scan::list_ipfs_pins(self.context.parts.ipfs.clone(), max);

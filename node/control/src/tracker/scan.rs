@@ -26,12 +26,14 @@ use sha2::{Digest, Sha256};
 
 use super::tenant_pins;
 
+/// Maximum number of pins of the IPFS node that are listed after a start and before a collection.
+pub(crate) const SCANNED_PINS_MAX: usize = 16 << 20;
 /// Number of separate lists, so that a growing list copies only a small part of the keys.
 const BUCKETS: usize = 256;
 
 /// Pins of the IPFS node at the start of a scan.
 #[derive(Debug)]
-pub(super) struct PinnedSet {
+pub(crate) struct PinnedSet {
     salt: [u8; 16],
     recursive: HashedCids,
     direct: HashedCids,
@@ -84,7 +86,7 @@ impl PinnedSet {
     }
 
     /// Returns the mode of the pin of a CID, if the IPFS node has one.
-    pub(super) fn mode(&self, cid: &Cid) -> Option<PinMode> {
+    pub(crate) fn mode(&self, cid: &Cid) -> Option<PinMode> {
         let key = self.key(cid);
         if self.recursive.contains(key) {
             Some(PinMode::Recursive)
@@ -120,7 +122,7 @@ impl PinnedSet {
 
 /// List of the pins of the IPFS node. Without a list, the tracker queries single pins.
 #[derive(Debug, Default)]
-pub(super) enum IpfsPins {
+pub(crate) enum IpfsPins {
     Listed(PinnedSet),
     TooMany,
     #[default]
@@ -128,7 +130,7 @@ pub(super) enum IpfsPins {
 }
 
 impl IpfsPins {
-    fn listed(&self) -> Option<&PinnedSet> {
+    pub(crate) fn listed(&self) -> Option<&PinnedSet> {
         match self {
             Self::Listed(pins) => Some(pins),
             Self::TooMany | Self::Unavailable => None,
@@ -137,7 +139,7 @@ impl IpfsPins {
 }
 
 /// Lists the pins of the IPFS node, up to `max`.
-pub(super) async fn list_ipfs_pins(ipfs: SharedIpfs, max: usize) -> IpfsPins {
+pub(crate) async fn list_ipfs_pins(ipfs: SharedIpfs, max: usize) -> IpfsPins {
     match try_list_ipfs_pins(&ipfs, max).await {
         Ok(pins) => pins,
         Err(e) => {

@@ -1,87 +1,107 @@
-//! Follows the corrupt blocks that reads and hashes have found on Kubo.
+//! Finds and follows the corrupt blocks of Kubo.
 //!
-//! Kubo keeps such a block, and does not know its pins. Its first report therefore schedules a pass, also
-//! during another one.
+//! Kubo keeps such a block, and does not know its pins. Its first report therefore schedules a pass, also during another
+//! one. So does its absence, because `ipfs repo verify --drop` also deletes the blocks that the peer does not know.
 //!
-//! **Invariant:** the overview warns until the block is whole, or until it is gone and a later pass over all pins has
-//! ended.
+//! **Invariant:** the overview warns until the block is whole, or until it is gone and a later pass has read
+//! all copies.
 
 use std::time::Duration;
 
-use ipfs_cluster_ipfs::integrity::BlockState;
-use ipfs_cluster_protocol::{id::Cid, time::Timestamp};
+use ipfs_cluster_ipfs::{
+    IpfsNode,
+    integrity::{BlockEvent, BlockState},
+};
+use ipfs_cluster_protocol::{id::Cid, rpc::RpcRequest, time::Timestamp};
 use ipfs_cluster_runtime::env::wall_clock;
-use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 
-use super::pass::PassRecord;
+use super::events::send_to_members;
 use crate::cluster::Cluster;
 
-/// Maximum number of followed blocks. The pass that they start finds further ones.
-const BLOCKS_MAX: usize = 64;
 /// Interval and timeout of the checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct CorruptBlock {
-    pub(super) cid: Cid,
-    /// `None` after a pass has found the copies that contain the block.
-    found_at: Option<Timestamp>,
-}
+/// Maximum number of blocks in a request to hash them.
+pub(super) const SEARCHED_BLOCKS_MAX: usize = 32;
 
 /// Records a block. Returns whether it is new.
 pub(super) fn add(cluster: &Cluster, cid: Cid) -> bool {
-    let mut blocks = cluster.ledger().corrupt_blocks.lock();
-    let found_at = Some(wall_clock());
-    if let Some(known) = blocks.iter_mut().find(|block| block.cid == cid) {
-        // A newer pin may contain it.
-        known.found_at = found_at;
-        return false;
-    }
-    if blocks.len() >= BLOCKS_MAX {
-        return false;
-    }
-    blocks.push(CorruptBlock { cid, found_at });
-    drop(blocks);
-    tracing::error!(%cid, "IPFS node has corrupt block");
-    cluster.verifier().passes.set_suspect();
-    cluster.report_damage();
-    true
-}
-
-/// Checks the blocks at the end of a pass. A time in the future results from a wrong clock.
-pub(super) async fn check_after(cluster: &Cluster, pass: &PassRecord) {
-    if pass.report.total.is_some() {
-        for CorruptBlock { found_at, .. } in cluster.ledger().corrupt_blocks.lock().iter_mut() {
-            found_at.take_if(|at| *at <= pass.started_at || *at > wall_clock());
-        }
-    }
-    check(cluster).await;
-}
-
-/// Forgets the resolved blocks up to the first other one.
-async fn check(cluster: &Cluster) {
-    let (blocks, stored) = (
-        &cluster.ledger().corrupt_blocks,
-        cluster.ipfs().stored_blocks(),
-    );
-    let first = || blocks.lock().first().copied();
-    while let Some(CorruptBlock { cid, found_at }) = first() {
-        let read = timeout(CHECK_INTERVAL, stored.read(&[cid])).await;
-        match read.ok().and_then(Result::ok).as_deref() {
-            Some([BlockState::Whole(_)]) => {}
-            Some([BlockState::Missing]) if found_at.is_none() => {}
-            _ => return,
-        }
-        blocks.lock().retain(|block| block.cid != cid);
+    let is_new = cluster.ledger().suspects.add_block(cid, wall_clock());
+    if is_new {
+        tracing::error!(%cid, "IPFS node has corrupt block");
+        cluster.verifier().passes.set_suspect();
         cluster.report_damage();
     }
+    is_new
+}
+
+/// Reports a block if Kubo has it with wrong bytes. The embedded node reports such blocks itself.
+pub(super) async fn report_if_corrupt(node: &dyn IpfsNode, cid: Cid) {
+    let events = node.block_events();
+    if events.receiver_count() > 0
+        && node.stored_blocks().read(&[cid]).await == Ok(vec![BlockState::Corrupt])
+    {
+        let _ = events.send(BlockEvent::KeptCorrupt(cid));
+    }
+}
+
+/// Lets the members hash the blocks that reads are waiting for. Kubo does not tell that it sends wrong bytes, or none.
+pub(super) async fn ask_members(cluster: &Cluster, mut searched: mpsc::Receiver<Cid>) {
+    let mut cids = Vec::new();
+    while searched.recv_many(&mut cids, SEARCHED_BLOCKS_MAX).await > 0 {
+        send_to_members(cluster, RpcRequest::HashBlocks(std::mem::take(&mut cids))).await;
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+impl Cluster {
+    /// Responds to [`RpcRequest::HashBlocks`].
+    pub(crate) async fn hash_blocks(&self, cids: Vec<Cid>) {
+        for cid in cids.into_iter().take(SEARCHED_BLOCKS_MAX) {
+            let report = report_if_corrupt(&**self.ipfs(), cid);
+            if timeout(CHECK_INTERVAL, report).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Checks the blocks, also at the end of a pass that has read all copies since `verified_at`.
+pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
+    let (suspects, stored) = (&cluster.ledger().suspects, cluster.ipfs().stored_blocks());
+    let (blocks, mut missing) = (suspects.blocks(), Vec::new());
+    if blocks.is_empty() {
+        return;
+    }
+    for cid in blocks {
+        let read_at = wall_clock();
+        let read = timeout(CHECK_INTERVAL, stored.read(&[cid])).await;
+        match read.ok().and_then(Result::ok).as_deref() {
+            Some([BlockState::Whole(_)]) => suspects.remove_block(cid),
+            Some([BlockState::Missing]) => missing.push(cid),
+            Some(_) => {
+                suspects.set_kept(read_at);
+                break;
+            }
+            None => break,
+        }
+    }
+    if let Some(since) = suspects.set_missing(&missing) {
+        cluster.verifier().passes.ensure_pass_since(since);
+    }
+    if let Some(started_at) = verified_at {
+        suspects.set_verified(started_at, wall_clock());
+    }
+    cluster.report_damage();
 }
 
 /// Repeats the check. Never returns.
 pub(super) async fn follow(cluster: &Cluster) {
     loop {
         sleep(CHECK_INTERVAL).await;
-        check(cluster).await;
+        check(cluster, None).await;
     }
 }

@@ -9,12 +9,12 @@ use std::{
 use futures::future::join_all;
 use ipfs_cluster_ipfs::integrity::BlockEvent;
 use ipfs_cluster_protocol::{
-    id::PeerId,
+    id::{Cid, PeerId},
     rpc::{DamageEvent, RpcRequest},
 };
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, broadcast::error::RecvError},
+    sync::{Notify, broadcast::error::RecvError, mpsc},
     time::{Instant, timeout},
 };
 
@@ -25,7 +25,7 @@ use crate::cluster::Cluster;
 /// other events. The metrics count further damage, too.
 const EVENTS_PER_PERIOD_MAX: usize = 200;
 const BUDGET_PERIOD: Duration = Duration::from_secs(600);
-/// Timeout for sending events to a member.
+/// Timeout for sending a request to a member.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Events that the members have yet to receive.
@@ -67,7 +67,7 @@ impl EventQueue {
 }
 
 /// Reports the corrupt blocks that any reader of the IPFS node finds. Never returns.
-pub(super) async fn follow_blocks(cluster: &Cluster) {
+pub(super) async fn follow_blocks(cluster: &Cluster, searches: mpsc::Sender<Cid>) {
     let mut blocks = cluster.ipfs().stored_blocks().events();
     loop {
         let (is_repaired, detail) = match blocks.recv().await {
@@ -76,6 +76,11 @@ pub(super) async fn follow_blocks(cluster: &Cluster) {
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::Replaced(cid)) => (true, format!("block {cid} is replaced")),
+            Ok(BlockEvent::Searched(cid)) => {
+                // If the queue is full, a later read reports the block again.
+                let _ = searches.try_send(cid);
+                continue;
+            }
             Ok(_) | Err(RecvError::Lagged(_)) => continue,
             Err(RecvError::Closed) => return pending().await,
         };
@@ -90,17 +95,18 @@ pub(super) async fn distribute(cluster: &Cluster) {
     loop {
         queue.added.notified().await;
         let events = std::mem::take(&mut queue.queued.lock().events);
-        if events.is_empty() {
-            continue;
+        if !events.is_empty() {
+            let peer = local_peer.clone();
+            send_to_members(cluster, RpcRequest::Damage { peer, events }).await;
         }
-        let members = cluster.member_watch();
-        let members: Vec<PeerId> = members.borrow().members.keys().cloned().collect();
-        let is_reachable = |peer: &&PeerId| *peer == local_peer || cluster.net().is_connected(peer);
-        let sends = members.iter().filter(is_reachable).map(|member| {
-            let (peer, events) = (local_peer.clone(), events.clone());
-            let request = RpcRequest::Damage { peer, events };
-            timeout(SEND_TIMEOUT, cluster.call(member, request))
-        });
-        join_all(sends).await;
     }
+}
+
+/// Sends a request to this peer and to the connected members, and ignores the responses.
+pub(super) async fn send_to_members(cluster: &Cluster, request: RpcRequest) {
+    let (net, members) = (cluster.net(), cluster.member_watch());
+    let members: Vec<PeerId> = members.borrow().members.keys().cloned().collect();
+    let is_reachable = |peer: &&PeerId| *peer == net.local_peer() || net.is_connected(peer);
+    let send = |member| timeout(SEND_TIMEOUT, cluster.call(member, request.clone()));
+    join_all(members.iter().filter(is_reachable).map(send)).await;
 }

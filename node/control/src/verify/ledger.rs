@@ -4,10 +4,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -15,22 +12,18 @@ use hashlink::LinkedHashMap;
 use ipfs_cluster_ipfs::{
     IpfsError, IpfsNode,
     embedded::PinDepth,
-    integrity::{BlockEvent, BlockState, PinReport, PinWalk, Repair, StoredBlocks},
+    integrity::{PinReport, PinWalk, Repair},
 };
 use ipfs_cluster_protocol::{
     id::{Cid, PinSeq},
-    pin::{PinMode, PinSpec, PinType},
+    pin::{PinSpec, PinType},
     rpc::DamageEvent,
 };
 use parking_lot::Mutex;
 use roaring::RoaringTreemap;
-use serde::{Deserialize, Serialize};
-use tokio::{
-    sync::{Notify, broadcast},
-    time::Instant,
-};
+use tokio::{sync::Notify, time::Instant};
 
-use super::{corrupt::CorruptBlock, events::EventQueue};
+use super::{corrupt::report_if_corrupt, events::EventQueue, suspects::Suspects};
 
 /// Time for which a hashed copy permits the release of other copies.
 const HASH_AGE_MAX: Duration = Duration::from_secs(3600);
@@ -38,7 +31,7 @@ const HASH_AGE_MAX: Duration = Duration::from_secs(3600);
 const PERIOD: Duration = Duration::from_secs(300);
 /// Maximum number of periods.
 const PERIODS_MAX: usize = 512;
-/// Maximum number of damaged copies whose lost block is known, and of suspect roots.
+/// Maximum number of damaged copies whose lost block is known.
 const LOST_BLOCKS_MAX: usize = 4096;
 /// Maximum number of remembered updates. Others need a hash of the whole copy.
 const UPDATES_MAX: usize = 4096;
@@ -50,8 +43,7 @@ pub(crate) struct CopyLedger {
     /// Notified after a copy has become damaged.
     damage_added: Notify,
     pub(super) events: EventQueue,
-    /// The oldest block is the first one.
-    pub(super) corrupt_blocks: Mutex<Vec<CorruptBlock>>,
+    pub(crate) suspects: Suspects,
     /// Number of bytes that were hashed since the start.
     pub(crate) hashed_bytes: AtomicU64,
     /// Number of blocks that walks through copies have replaced since the start.
@@ -71,19 +63,8 @@ struct Sets {
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
     lost_blocks: LinkedHashMap<PinSeq, Cid>,
-    /// Entries outlast an unpin, because Kubo may keep the blocks.
-    roots: LinkedHashMap<Cid, SuspectRoot>,
     /// Copies that were pinned by their difference to a CID, with the time.
     updates: LinkedHashMap<PinSeq, (Cid, Instant)>,
-}
-
-/// Reason to hash a root before it counts as pinned on Kubo, which accepts its corrupt blocks for a new pin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum SuspectRoot {
-    /// The last hash has failed.
-    Damaged,
-    /// A job began to pin it while a corrupt block was known.
-    Unhashed,
 }
 
 /// Whole copies whose hashes expire together.
@@ -104,8 +85,7 @@ pub(crate) struct Hashing<'a> {
     pub(super) walk: PinWalk<'a>,
     /// Whether the tracker already repairs the copy, and reports the events.
     pub(crate) is_known: bool,
-    stored: Arc<dyn StoredBlocks>,
-    block_events: broadcast::Sender<BlockEvent>,
+    node: &'a dyn IpfsNode,
 }
 
 impl CopyLedger {
@@ -126,8 +106,7 @@ impl CopyLedger {
             spec,
             walk,
             is_known: self.is_damaged(seq),
-            stored: node.stored_blocks(),
-            block_events: node.block_events(),
+            node,
         }
     }
 
@@ -219,47 +198,12 @@ impl CopyLedger {
     }
 
     pub(crate) fn has_damage(&self) -> bool {
-        self.first_corrupt_block().is_some() || !self.sets.lock().damaged.is_empty()
-    }
-
-    /// Returns a corrupt block that may belong to any copy.
-    pub(crate) fn first_corrupt_block(&self) -> Option<Cid> {
-        Some(self.corrupt_blocks.lock().first()?.cid)
-    }
-
-    pub(super) fn suspect_roots(&self) -> Vec<(Cid, SuspectRoot)> {
-        let roots = &self.sets.lock().roots;
-        roots.iter().map(|(cid, reason)| (*cid, *reason)).collect()
-    }
-
-    pub(super) fn add_suspect_root(&self, cid: Cid, reason: SuspectRoot) {
-        let roots = &mut self.sets.lock().roots;
-        if reason == SuspectRoot::Damaged || !roots.contains_key(&cid) {
-            roots.insert(cid, reason);
-        }
-        if roots.len() > LOST_BLOCKS_MAX {
-            let unhashed = roots
-                .iter()
-                .find(|(_, reason)| **reason == SuspectRoot::Unhashed);
-            if let Some((&oldest, _)) = unhashed.or(roots.front()) {
-                roots.remove(&oldest);
-            }
-        }
-    }
-
-    /// Records that a job begins to pin a root.
-    pub(crate) fn begin_pin(&self, cid: Cid) {
-        if self.first_corrupt_block().is_some() {
-            self.add_suspect_root(cid, SuspectRoot::Unhashed);
-        }
+        self.suspects.first_block().is_some() || !self.sets.lock().damaged.is_empty()
     }
 
     /// Returns whether a copy counts as pinned only after a hash.
     pub(crate) fn needs_hash(&self, seq: PinSeq, cid: &Cid) -> bool {
-        let reason = self.sets.lock().roots.get(cid).copied();
-        self.is_damaged(seq)
-            || reason == Some(SuspectRoot::Damaged)
-            || reason.is_some() && self.first_corrupt_block().is_some()
+        self.is_damaged(seq) || self.suspects.has_root(cid)
     }
 
     /// Returns the first damaged copies.
@@ -361,17 +305,11 @@ impl Hashing<'_> {
             if self.is_known {
                 ledger.remove_damaged(seq);
             }
-            let roots = &mut ledger.sets.lock().roots;
-            // A direct pin says nothing about the blocks below its root.
-            if spec.mode == PinMode::Recursive
-                || roots.get(&spec.cid) != Some(&SuspectRoot::Damaged)
-            {
-                roots.remove(&spec.cid);
-            }
+            ledger.suspects.set_whole(spec.cid, spec.mode);
             return Ok(report);
         };
-        if !self.stored.hashes_new_pins() {
-            ledger.add_suspect_root(spec.cid, SuspectRoot::Damaged);
+        if !self.node.stored_blocks().hashes_new_pins() {
+            ledger.suspects.set_damaged(spec.cid);
         }
         ledger.forget_hash(seq);
         if !was_damaged {
@@ -390,19 +328,7 @@ impl Hashing<'_> {
                 blocks.pop_front();
             }
         }
-        // A further report would require another pass, although this copy is known.
-        let is_known = self
-            .ledger
-            .corrupt_blocks
-            .lock()
-            .iter()
-            .any(|block| block.cid == cid);
-        if !is_known
-            && self.block_events.receiver_count() > 0
-            && self.stored.read(&[cid]).await == Ok(vec![BlockState::Corrupt])
-        {
-            let _ = self.block_events.send(BlockEvent::KeptCorrupt(cid));
-        }
+        report_if_corrupt(self.node, cid).await;
     }
 }
 

@@ -17,11 +17,13 @@ mod pass;
 mod passes;
 mod repairs;
 mod selection;
+mod suspects;
 
 use std::{path::PathBuf, time::Duration};
 
 use futures::future::BoxFuture;
 use ipfs_cluster_runtime::env::Env;
+use tokio::sync::mpsc;
 
 use crate::cluster::Cluster;
 
@@ -79,9 +81,11 @@ pub async fn load(cluster: Cluster, settings: Settings, env: Env) -> BoxFuture<'
     let file = passes.load(&cluster, &settings, &env).await;
     Box::pin(async move {
         let _open = cluster.verifier().checks.open();
+        let (searches, searched) = mpsc::channel(corrupt::SEARCHED_BLOCKS_MAX);
         tokio::join!(
             passes::run(&cluster, &settings, file),
-            events::follow_blocks(&cluster),
+            events::follow_blocks(&cluster, searches),
+            corrupt::ask_members(&cluster, searched),
             corrupt::follow(&cluster),
             events::distribute(&cluster),
         );

@@ -16,7 +16,6 @@ use ipfs_cluster_protocol::{
         query::Query,
         verify::{PeerVerification, VerifySelection, VerifyState},
     },
-    id::Cid,
     rpc::VerifyAction,
     state::{PinSet, StateHeader, query},
     time::{Timestamp, millis},
@@ -33,12 +32,11 @@ use tokio::{
 };
 
 use super::{
-    Settings,
-    corrupt::{self, CorruptBlock},
-    ledger::SuspectRoot,
+    Settings, corrupt,
     pass::{Pass, PassRecord, Throttle},
     repairs::Repairs,
     selection::Position,
+    suspects::SavedSuspects,
 };
 use crate::cluster::{Cluster, ClusterError};
 
@@ -107,9 +105,7 @@ pub(super) struct Saved {
     #[serde(default)]
     repairs: Repairs,
     #[serde(default)]
-    corrupt_blocks: Vec<CorruptBlock>,
-    #[serde(default)]
-    suspect_roots: Vec<(Cid, SuspectRoot)>,
+    suspects: SavedSuspects,
 }
 
 #[derive(Debug)]
@@ -209,12 +205,7 @@ impl Passes {
             SavedFile::<Saved>::open(settings.file.clone(), "verify", env).await;
         let damaged = saved.damaged.into_iter().collect();
         cluster.ledger().add_damaged(&damaged);
-        // A crash may have interrupted the hash of a new pin before its root was saved.
-        saved.times.is_suspect |= !saved.corrupt_blocks.is_empty();
-        *cluster.ledger().corrupt_blocks.lock() = saved.corrupt_blocks;
-        for (root, reason) in saved.suspect_roots {
-            cluster.ledger().add_suspect_root(root, reason);
-        }
+        cluster.ledger().suspects.load(saved.suspects, wall_clock());
         saved.times.is_suspect |= *cluster.ipfs().damage_reports().borrow() > 0;
         saved.times.first_start.get_or_insert_with(wall_clock);
         let entries = saved.passes.into_iter().map(|record| {
@@ -236,6 +227,20 @@ impl Passes {
     pub(crate) fn set_suspect(&self) {
         let _ = self.with(|state| state.times.is_suspect = true);
         self.changed.notify_one();
+    }
+
+    /// Like [`Self::set_suspect`], unless a running pass over all pins has started since this time.
+    pub(super) fn ensure_pass_since(&self, since: Timestamp) {
+        let is_covered = self.with(|state| {
+            let mut passes = state.entries.iter().map(|entry| entry.pass.record.lock());
+            passes.any(|pass| {
+                let reads_all = pass.report.state.is_active() && pass.report.total.is_some();
+                reads_all && pass.started_at >= since
+            })
+        });
+        if !is_covered.unwrap_or(false) {
+            self.set_suspect();
+        }
     }
 
     fn report_repairs(&self, cluster: &Cluster) {
@@ -391,7 +396,7 @@ async fn new_record(cluster: &Cluster, selection: String) -> Result<PassRecord, 
 
 /// Runs and saves the passes. Never returns.
 pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<Saved>) {
-    let passes = &cluster.verifier().passes;
+    let (passes, suspects) = (&cluster.verifier().passes, &cluster.ledger().suspects);
     let rate = &Throttle::new(settings.pins_per_second);
     let mut running = FuturesUnordered::new();
     loop {
@@ -401,18 +406,21 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
             }
             passes.update_last_verified();
             passes.report_repairs(cluster);
+            let (saved_suspects, additions) = suspects.snapshot();
             let saved = passes.with(|state| Saved {
                 times: state.times,
                 repairs: state.repairs,
                 passes: state.entries.iter().map(|e| e.pass.snapshot()).collect(),
                 damaged: cluster.ledger().damaged(SAVED_DAMAGED_MAX),
-                corrupt_blocks: cluster.ledger().corrupt_blocks.lock().clone(),
-                suspect_roots: cluster.ledger().suspect_roots(),
+                suspects: saved_suspects,
             });
             if let Ok(saved) = saved {
                 file.save(saved).await;
             }
             passes.saved.send_replace(());
+            if file.is_saved() {
+                suspects.saved.send_replace(additions);
+            }
         };
         drive(&mut running, step).await;
         let _ = passes.with(|state| {
@@ -421,7 +429,8 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
                 let pass = entry.pass.clone();
                 let (run, abort) = abortable(async move {
                     let has_read_all = pass.run(cluster, settings, rate).await;
-                    corrupt::check_after(cluster, &pass.snapshot()).await;
+                    let started_at = pass.record.lock().started_at;
+                    corrupt::check(cluster, has_read_all.then_some(started_at)).await;
                     let reports = *cluster.ipfs().damage_reports().borrow();
                     passes.finish(&pass, has_read_all, reports);
                 });
@@ -433,6 +442,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
             tokio::select! {
                 biased;
                 () = passes.changed.notified() => {}
+                () = suspects.unsaved.notified() => {}
                 () = sleep(SAVE_INTERVAL) => {}
             }
         };

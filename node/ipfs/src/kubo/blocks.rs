@@ -1,7 +1,7 @@
 //! Uploads blocks with `block/put`, and reads them with `block/get`.
 
 use futures::{StreamExt, TryStreamExt, stream};
-use std::sync::atomic::Ordering;
+use std::{pin::pin, sync::atomic::Ordering, time::Duration};
 
 use async_trait::async_trait;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -17,7 +17,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::http::full_body;
 use serde::Deserialize;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{Kubo, integrity::state_in_error, rpc::Command};
 use crate::{
@@ -31,6 +31,9 @@ const BLOCK_PUT_BYTES_MAX: usize = 2 * BLOCK_BYTES_MAX;
 
 /// Number of uploaded blocks that are read back concurrently.
 const CONCURRENT_CHECKS: usize = 8;
+
+/// Time after which a read reports the search for its block.
+const SEARCH_REPORT_DELAY: Duration = Duration::from_secs(3);
 
 /// End of the error for a corrupt block.
 #[doc(hidden)]
@@ -105,7 +108,15 @@ impl Upload for Kubo {
 #[async_trait]
 impl BlockSource for Kubo {
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
-        self.fetch_block(cid).await?.ok_or_else(|| {
+        let mut fetch = pin!(self.fetch_block(cid));
+        let fetched = match timeout(SEARCH_REPORT_DELAY, &mut fetch).await {
+            Ok(fetched) => fetched,
+            Err(_) => {
+                let _ = self.block_events.send(BlockEvent::Searched(*cid));
+                fetch.await
+            }
+        };
+        fetched?.ok_or_else(|| {
             // Fails without readers.
             let _ = self.block_events.send(BlockEvent::KeptCorrupt(*cid));
             IpfsError::Rejected(format!("{} {CORRUPT_IN_KUBO}", VerifyError::Mismatch(*cid)))
@@ -120,7 +131,7 @@ impl BlockSource for Kubo {
     async fn resolve(&self, path: &str) -> Result<Cid, IpfsError> {
         self.denylist.check_resolution(path)?;
         let limit = self.timeouts.request;
-        let resolved = tokio::time::timeout(limit, self.resolve_path(path)).await;
+        let resolved = timeout(limit, self.resolve_path(path)).await;
         resolved.map_err(|_| {
             let (path, limit) = (truncate_for_error(path), format_go_duration(limit));
             IpfsError::Unreachable(format!("the IPFS node did not resolve {path} in {limit}"))

@@ -24,6 +24,7 @@ use tokio::{
 use super::{Kubo, rpc::Command};
 use crate::{
     IpfsError,
+    embedded::PinDepth,
     integrity::{BlockEvent, BlockState, StoredBlocks},
 };
 
@@ -79,6 +80,28 @@ impl StoredBlocks for Kubo {
             links.push(link.ok_or_else(failed)?);
         }
         Ok(links)
+    }
+
+    async fn check_complete(&self, root: &Cid, depth: PinDepth) -> Result<(), IpfsError> {
+        let levels = match depth {
+            PinDepth::Root => 0,
+            PinDepth::Links => 1,
+            PinDepth::All => -1,
+        };
+        let command = Command::new("refs")
+            .with_argument("arg", root)
+            .with_argument("offline", true)
+            .with_argument("recursive", true)
+            .with_argument("unique", true)
+            .with_argument("max-depth", levels);
+        let timeout = self.timeouts.request;
+        let mut lines = self.rpc.post(command, timeout).await?.lines();
+        while let Some(RefLine { error, .. }) = lines.next(Instant::now() + timeout).await? {
+            if !error.is_empty() {
+                return Err(IpfsError::Rejected(error));
+            }
+        }
+        Ok(())
     }
 
     async fn discard(&self, cid: &Cid) -> Result<(), IpfsError> {

@@ -119,8 +119,14 @@ impl Cluster {
 
     pub(super) fn damage_problem(&self) -> Option<OwnProblem> {
         let name = &self.0.settings.peer_name;
-        let (text, step) = match self.ledger().first_corrupt_block() {
-            Some(cid) => (
+        let (text, step) = match self.ledger().suspects.first_block() {
+            Some((cid, true)) => (
+                format!(
+                    "{name} has not verified its pins since Kubo dropped the corrupt block {cid}"
+                ),
+                "run `ipfs-cluster-ctl verify --wait`, which must leave no copy unread".to_owned(),
+            ),
+            Some((cid, false)) => (
                 format!("{name} has found the corrupt block {cid} on Kubo"),
                 format!(
                     "run `ipfs-cluster-ctl verify --wait`, and check the disk of {name}; \

@@ -8,6 +8,7 @@ use ipfs_cluster_protocol::{
     api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
     codec,
     limits::FRAME_BYTES_MAX,
+    pin::PinPhase,
     rpc::{RpcRequest, RpcResponse},
     state::{PinSet, query},
 };
@@ -61,9 +62,11 @@ impl Cluster {
             }
         }
         // A pin that no peer has ever completed would prevent collections for good.
-        let mut once_whole = self
-            .endangered_pins()
-            .try_filter(|pin| std::future::ready(!pin.spec.needs_size()));
+        let mut once_whole = self.endangered_pins().try_filter(|pin| {
+            let was_here = self.own_phase(pin.seq) == Some(PinPhase::Pinned)
+                || self.ledger().is_damaged(pin.seq);
+            std::future::ready(was_here || !pin.spec.needs_size())
+        });
         let cid = once_whole.try_next().await?.map(|pin| pin.spec.cid);
         Ok(cid.map(|cid| {
             format!("{cid}, which lacks copies elsewhere; wait for these copies, or unpin it")

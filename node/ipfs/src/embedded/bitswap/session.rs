@@ -341,6 +341,7 @@ impl Session {
             return received.map_err(|_| closed());
         }
         self.check_sources(cid, false)?;
+        let mut is_unreported = matches!(self.kind, SessionKind::Read | SessionKind::Members);
         loop {
             if let Ok(received) = timeout(RETRY_INTERVAL, &mut response).await {
                 return received.map_err(|_| closed());
@@ -351,6 +352,9 @@ impl Session {
                 let block = ReceivedBlock::stored(data);
                 self.bitswap.complete_want(cid, block, None);
                 continue;
+            }
+            if std::mem::take(&mut is_unreported) {
+                self.bitswap.store.damage().report_search(*cid);
             }
             self.check_sources(cid, true)?;
             let mut state = self.bitswap.state.lock();

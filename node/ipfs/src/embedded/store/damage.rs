@@ -89,6 +89,10 @@ impl Damage {
         let _ = self.events.send(BlockEvent::Corrupt(cid));
     }
 
+    pub(in super::super) fn report_search(&self, cid: Cid) {
+        let _ = self.events.send(BlockEvent::Searched(cid));
+    }
+
     pub(in super::super) fn report_replaced(&self, cid: Cid) {
         tracing::warn!(%cid, "replaced corrupt block");
         let _ = self.events.send(BlockEvent::Replaced(cid));
