@@ -1,4 +1,4 @@
-//! Small files whose loss only causes additional work.
+//! Small files that a peer can start without.
 
 use std::{fmt, io, path::PathBuf, sync::Arc};
 

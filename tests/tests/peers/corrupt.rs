@@ -118,16 +118,29 @@ pub(crate) fn pin_huge_block() {
         let huge = kubo.run(&["block", "put", "--allow-big-block", file.to_str().unwrap()]);
         let text = b"text of the corrupt block";
         let corrupt = add_unpinned(&kubo, text);
+        let put = |links: String| {
+            std::fs::write(&file, links).unwrap();
+            kubo.run(&["dag", "put", file.to_str().unwrap()])
+        };
+        // A walk finds the corrupt block before the huge one.
+        let inner = put(format!(r#"[{{"/":"{huge}"}}]"#));
+        let both = put(format!(r#"[{{"/":"{corrupt}"}},{{"/":"{inner}"}}]"#));
         flip_stored_bit(&kubo.repo().join("blocks"), text);
         assert_ne!(peer.ctl(&["cat", &corrupt]).0, 0);
         peer.wait_for_ctl(&["overview"], WARNING).await;
 
         assert_eq!(peer.ctl(&["pin", "add", "--no-status", &huge]).0, 0);
-        cluster.wait_for_status(0, &huge, "pin_error", 1).await;
+        peer.wait_for_ctl(&["status", &huge], "only Kubo can read")
+            .await;
+        assert_eq!(peer.ctl(&["pin", "add", "--no-status", &both]).0, 0);
+        peer.wait_for_ctl(&["status", &both], "is corrupt").await;
         drop_corrupt_block(&kubo);
         peer.wait_for_ctl(&["overview"], "since Kubo dropped").await;
         peer.ctl(&["recover", &huge]);
         cluster.wait_for_status(0, &huge, "pinned", 1).await;
+        http::add(peer.rest_port(), "raw-leaves=true", text).await;
+        peer.ctl(&["recover", &both]);
+        cluster.wait_for_status(0, &both, "pinned", 1).await;
     });
 }
 

@@ -301,11 +301,7 @@ impl Hashing<'_> {
             if new_damage.is_some() {
                 ledger.report_repair(spec);
             }
-            // Damage that another walk found meanwhile may be newer than this read.
-            if self.is_known {
-                ledger.remove_damaged(seq);
-            }
-            ledger.suspects.set_whole(spec.cid, spec.mode);
+            self.set_whole();
             return Ok(report);
         };
         if !self.node.stored_blocks().hashes_new_pins() {
@@ -317,6 +313,25 @@ impl Hashing<'_> {
         }
         self.report_lost_block(lost_block).await;
         Ok(report)
+    }
+
+    /// Ends the suspicion of a copy that the peer cannot hash, if the node has all of its blocks.
+    pub(crate) async fn check_complete(&self) -> Result<(), IpfsError> {
+        let depth = PinDepth::new(self.spec.mode, self.spec.pin_type == PinType::Shard);
+        let stored = self.node.stored_blocks();
+        stored.check_complete(&self.spec.cid, depth).await?;
+        self.set_whole();
+        Ok(())
+    }
+
+    fn set_whole(&self) {
+        // Damage that another walk found meanwhile may be newer than this read.
+        if self.is_known {
+            self.ledger.remove_damaged(self.seq);
+        }
+        self.ledger
+            .suspects
+            .set_whole(self.spec.cid, self.spec.mode);
     }
 
     /// Records a block of this copy. Other pins can contain it, too, if Kubo keeps its corrupt bytes.

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! **Invariant:** a damaged copy has the status `pinned` again only after all of its blocks have
-//! matched their hashes.
+//! matched their hashes. If only Kubo can read one of them, it suffices that none is missing or known to be corrupt.
 
 mod confirm;
 mod corrupt;

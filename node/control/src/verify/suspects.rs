@@ -2,7 +2,7 @@
 //!
 //! Kubo accepts such a block for a new pin, and a pass skips a pin that is not complete yet.
 //!
-//! **Invariant:** if a job runs at any time at which a corrupt block is known, its root is suspect until it was read.
+//! **Invariant:** if a job runs at any time at which Kubo has a known corrupt block, its root is suspect until it was read.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -78,6 +78,12 @@ impl Drop for Pinning<'_> {
     }
 }
 
+impl State {
+    fn has_kept_block(&self) -> bool {
+        !self.blocks.is_empty() && !self.are_gone
+    }
+}
+
 impl Suspects {
     pub(super) fn load(&self, saved: SavedSuspects, now: Timestamp) {
         let mut state = self.state.lock();
@@ -115,6 +121,11 @@ impl Suspects {
         Some((*state.blocks.first()?, state.are_gone))
     }
 
+    /// Returns whether Kubo has a block that is known to be corrupt.
+    pub(crate) fn has_kept_block(&self) -> bool {
+        self.state.lock().has_kept_block()
+    }
+
     /// Records that Kubo has a corrupt block. Returns whether the block is new.
     pub(super) fn add_block(&self, cid: Cid, now: Timestamp) -> bool {
         let mut state = self.state.lock();
@@ -122,21 +133,24 @@ impl Suspects {
         if is_unknown && state.are_gone {
             state.blocks.truncate(BLOCKS_MAX - 1);
         }
-        (state.kept_at, state.are_gone) = (now, false);
         let is_new = is_unknown && state.blocks.len() < BLOCKS_MAX;
         if is_new {
             state.blocks.push(cid);
-            for root in Vec::from_iter(state.jobs.keys().copied()) {
-                self.add_root(&mut state, root, Reason::Unhashed);
-            }
         }
+        self.keep_blocks(&mut state, now);
         is_new
     }
 
     /// Records that Kubo still had one of the blocks at this time.
     pub(super) fn set_kept(&self, at: Timestamp) {
-        let mut state = self.state.lock();
+        self.keep_blocks(&mut self.state.lock(), at);
+    }
+
+    fn keep_blocks(&self, state: &mut State, at: Timestamp) {
         (state.kept_at, state.are_gone) = (at, false);
+        for root in Vec::from_iter(state.jobs.keys().copied()) {
+            self.add_root(state, root, Reason::Unhashed);
+        }
     }
 
     /// Forgets a block that is whole again.
@@ -164,7 +178,7 @@ impl Suspects {
     pub(crate) fn begin_pin(&self, root: Cid) -> Pinning<'_> {
         let mut state = self.state.lock();
         *state.jobs.entry(root).or_default() += 1;
-        if !state.blocks.is_empty() {
+        if state.has_kept_block() {
             self.add_root(&mut state, root, Reason::Unhashed);
         }
         Pinning(self, root)
@@ -174,19 +188,12 @@ impl Suspects {
         self.state.lock().roots.contains_key(root)
     }
 
-    /// Returns whether a root is suspect only because Kubo may have dropped a block that its job had passed.
-    pub(crate) fn may_only_lack_blocks(&self, root: &Cid) -> bool {
-        let state = self.state.lock();
-        state.roots.get(root) == Some(&Reason::Unhashed)
-            && (state.blocks.is_empty() || state.are_gone)
-    }
-
     pub(super) fn set_damaged(&self, root: Cid) {
         self.add_root(&mut self.state.lock(), root, Reason::Damaged);
     }
 
     /// Records that a pin has no bad block.
-    pub(crate) fn set_whole(&self, root: Cid, mode: PinMode) {
+    pub(super) fn set_whole(&self, root: Cid, mode: PinMode) {
         let roots = &mut self.state.lock().roots;
         // A direct pin says nothing about the blocks below its root.
         if mode == PinMode::Recursive || roots.get(&root) != Some(&Reason::Damaged) {
@@ -242,13 +249,11 @@ mod tests {
         drop(replaced);
         assert!(suspects.add_block(block, Timestamp(1)));
         drop(suspects.begin_pin(later));
-        assert!(!suspects.may_only_lack_blocks(&running));
         suspects.remove_block(block);
 
         let suspects = restarted(&suspects, Timestamp(2));
         let roots = || [ended, running, later].map(|root| suspects.has_root(&root));
         assert_eq!(roots(), [false, true, true]);
-        assert!(suspects.may_only_lack_blocks(&running));
         suspects.set_whole(running, PinMode::Recursive);
         assert_eq!(roots(), [false, false, true]);
     }
@@ -275,6 +280,8 @@ mod tests {
         assert_eq!(suspects.first_block(), Some((blocks[0], false)));
         assert_eq!(suspects.set_missing(&blocks), Some(Timestamp(5)));
         assert_eq!(suspects.set_missing(&blocks), None);
+        drop(suspects.begin_pin(cid(2)));
+        assert!(!suspects.has_root(&cid(2)));
 
         let suspects = restarted(&suspects, Timestamp(8));
         suspects.set_verified(Timestamp(4), Timestamp(9));

@@ -35,6 +35,11 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(20);
 /// Part of that time for `block/rm` of a corrupt block. The command waits for all running pins of Kubo.
 const CORRUPT_RM_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// End of the error for a block that the peer cannot hash.
+#[doc(hidden)]
+pub const ONLY_KUBO_READS: &str =
+    "exceeds 2 MiB or has an unsupported hash function, so only Kubo can read it";
+
 /// Line of `refs`.
 #[derive(Deserialize)]
 struct RefLine {
@@ -167,7 +172,8 @@ impl Kubo {
     }
 
     pub(super) async fn read_stored(&self, cid: &Cid) -> Result<BlockState, IpfsError> {
-        check_supported(cid)?;
+        let only_kubo = || IpfsError::Rejected(format!("block {cid} {ONLY_KUBO_READS}"));
+        check_supported(cid).map_err(|_| only_kubo())?;
         if let Some(data) = inline_data(cid) {
             return Ok(BlockState::Whole(Bytes::copy_from_slice(data)));
         }
@@ -177,7 +183,9 @@ impl Kubo {
             .with_argument("offline", true);
         match self.rpc.post(command, timeout).await {
             Ok(response) => {
-                let data = response.bytes(BLOCK_BYTES_MAX, timeout).await?;
+                let data = response
+                    .bytes_or(BLOCK_BYTES_MAX, timeout, only_kubo)
+                    .await?;
                 Ok(BlockState::of(cid, data))
             }
             Err(error) => state_in_error(&error).ok_or(error),

@@ -48,7 +48,10 @@ use super::{
     read,
 };
 
-pub use self::{blocks::CORRUPT_IN_KUBO, inventory::NetworkUse, rpc::RequestDurations};
+pub use self::{
+    blocks::CORRUPT_IN_KUBO, integrity::ONLY_KUBO_READS, inventory::NetworkUse,
+    rpc::RequestDurations,
+};
 
 /// Timeouts of the requests to Kubo.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -281,9 +281,19 @@ impl RpcResponse {
 
     /// Returns the whole body, which must not exceed `max` bytes.
     pub(super) async fn bytes(self, max: usize, timeout: Duration) -> Result<Bytes, IpfsError> {
-        let deadline = Instant::now() + timeout;
         let request = self.request.clone();
         let too_large = || IpfsError::Rejected(format!("{request}: response exceeds {max} bytes"));
+        self.bytes_or(max, timeout, too_large).await
+    }
+
+    /// Like [`Self::bytes`], with another error for a larger body.
+    pub(super) async fn bytes_or(
+        self,
+        max: usize,
+        timeout: Duration,
+        too_large: impl Fn() -> IpfsError,
+    ) -> Result<Bytes, IpfsError> {
+        let deadline = Instant::now() + timeout;
         let chunks = stream::try_unfold(self, |mut response| async move {
             let chunk = response.next_chunk(deadline).await?;
             Ok(chunk.map(|chunk| (chunk, response)))

@@ -8,7 +8,7 @@ use ipfs_cluster_protocol::{
     api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
     codec,
     limits::FRAME_BYTES_MAX,
-    pin::PinPhase,
+    pin::{Pin, PinPhase},
     rpc::{RpcRequest, RpcResponse},
     state::{PinSet, query},
 };
@@ -61,16 +61,31 @@ impl Cluster {
                 )));
             }
         }
-        // A pin that no peer has ever completed would prevent collections for good.
-        let mut once_whole = self.endangered_pins().try_filter(|pin| {
-            let was_here = self.own_phase(pin.seq) == Some(PinPhase::Pinned)
-                || self.ledger().is_damaged(pin.seq);
-            std::future::ready(was_here || !pin.spec.needs_size())
-        });
-        let cid = once_whole.try_next().await?.map(|pin| pin.spec.cid);
+        // A pin that no peer can complete would prevent collections for good.
+        let mut needed = self
+            .endangered_pins()
+            .try_filter(|pin| std::future::ready(self.may_have_been_whole(pin)));
+        let cid = needed.try_next().await?.map(|pin| pin.spec.cid);
         Ok(cid.map(|cid| {
-            format!("{cid}, which lacks copies elsewhere; wait for these copies, or unpin it")
+            format!(
+                "{cid}, which lacks copies elsewhere; try again when `status {cid}` shows all copies as pinned, \
+                 or unpin it if you no longer need it"
+            )
         }))
+    }
+
+    /// A whole pin has no size if Kubo had it before the cluster. After a restart, such a pin looks like a new one.
+    fn may_have_been_whole(&self, pin: &Pin) -> bool {
+        let has_not_failed = self.0.tables.read_own(|own| {
+            let shown = own.phases().get(pin.seq);
+            matches!(
+                shown,
+                None | Some((PinPhase::Pinned, _) | (PinPhase::PinQueued, None))
+            )
+        });
+        !pin.spec.needs_size()
+            || self.ledger().is_damaged(pin.seq)
+            || pin.is_held_by(&self.0.local_peer) && has_not_failed
     }
 
     /// Returns the size of the embedded node's store. Kubo would read its whole repository for this.
