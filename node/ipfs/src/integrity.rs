@@ -18,6 +18,7 @@ use futures::{StreamExt, future::join_all, stream::FuturesOrdered};
 use ipfs_cluster_protocol::{
     content::{hash::verify, links::links},
     id::Cid,
+    pin::PinSpec,
     time::Timestamp,
 };
 use parking_lot::Mutex;
@@ -135,10 +136,11 @@ pub trait StoredBlocks: Send + Sync + fmt::Debug {
         Err(IpfsError::Rejected(format!("failed to decode block {cid}")))
     }
 
-    /// Fails unless the node finds all blocks of a DAG on its disk. Needs no block that [`Self::read`] refuses.
+    /// Fails unless the node finds all blocks of a pin on its disk, also those that [`Self::read`] refuses.
+    /// The error for a missing block is [`IpfsError::NotFound`].
     #[doc(hidden)]
-    async fn check_complete(&self, root: &Cid, _depth: PinDepth) -> Result<(), IpfsError> {
-        Err(IpfsError::Rejected(format!("failed to read {root}")))
+    async fn check_complete(&self, spec: &PinSpec) -> Result<(), IpfsError> {
+        Err(IpfsError::NotFound(format!("failed to read {}", spec.cid)))
     }
 
     /// Pauses after a read in the background, if the node serves clients.
@@ -197,6 +199,9 @@ pub struct PinReport {
     pub lost_block: Option<Cid>,
     /// Description of the first lost block, or else of the first repaired one.
     pub damage: Option<String>,
+    /// First ones of the lost blocks that had wrong bytes.
+    #[doc(hidden)]
+    pub corrupt_blocks: Vec<Cid>,
 }
 
 /// Roots of DAGs that were whole a short time ago. Pins that share them need not read them again.
@@ -265,6 +270,7 @@ struct CheckedBlock {
     /// Content, unless the block is lost.
     data: Option<Bytes>,
     damage: Option<String>,
+    is_corrupt: bool,
 }
 
 impl<'a> PinWalk<'a> {
@@ -477,7 +483,11 @@ impl<'a> PinWalk<'a> {
         let mut damage = match state {
             BlockState::Whole(data) => {
                 let (data, damage) = (Some(data), None);
-                return CheckedBlock { data, damage };
+                return CheckedBlock {
+                    data,
+                    damage,
+                    is_corrupt,
+                };
             }
             BlockState::Missing => format!("block {cid} is missing"),
             BlockState::Corrupt => format!("block {cid} is corrupt"),
@@ -501,7 +511,11 @@ impl<'a> PinWalk<'a> {
             }
         }
         let damage = Some(damage);
-        CheckedBlock { data, damage }
+        CheckedBlock {
+            data,
+            damage,
+            is_corrupt,
+        }
     }
 }
 
@@ -514,6 +528,9 @@ impl PinReport {
             return;
         }
         self.lost += 1;
+        if block.is_corrupt && self.corrupt_blocks.len() < BATCH_BLOCKS_MAX {
+            self.corrupt_blocks.push(cid);
+        }
         if self.lost_block.is_none() {
             (self.lost_block, self.damage) = (Some(cid), Some(damage.clone()));
         }

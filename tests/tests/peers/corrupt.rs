@@ -107,6 +107,35 @@ pub(crate) fn hash_running_pin() {
     });
 }
 
+/// `pin update` of Kubo skips the blocks that both versions have.
+pub(crate) fn update_damaged_pin() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let (peer, text) = (&cluster.peers[0], b"text of the corrupt block");
+        let file = format!("/ipfs/{}", add_unpinned(&kubo, text));
+        let [old, new] = ["/a", "/b"].map(|name| {
+            kubo.run(&["files", "cp", &file, name]);
+            kubo.run(&["files", "stat", "--hash", "/"])
+        });
+        assert_eq!(peer.ctl(&["pin", "add", "--wait", &old]).0, 0);
+        flip_stored_bit(&kubo.repo().join("blocks"), text);
+        drop_corrupt_block(&kubo);
+        assert_eq!(peer.ctl(&["verify", &old]).0, 4);
+        assert_eq!(peer.ctl(&["pin", "update", "--no-status", &old, &new]).0, 0);
+        wait_until("search of the new pin", Duration::from_secs(30), || {
+            let listed = kubo.run(&["diag", "cmds", "--enc=json"]);
+            let requests: Vec<serde_json::Value> = serde_json::from_str(&listed).unwrap();
+            let mut active = requests.iter().filter(|request| request["Active"] == true);
+            let searches = active.any(|r| r["Command"] == "pin/add" && r["Args"][0] == new);
+            std::future::ready(searches.then_some(()).ok_or(listed))
+        })
+        .await;
+        assert!(!kubo.run(&["pin", "ls", "--type=recursive"]).contains(&new));
+    });
+}
+
 pub(crate) fn pin_huge_block() {
     run_test(async {
         let kubo = KuboDaemon::offline();
@@ -138,6 +167,8 @@ pub(crate) fn pin_huge_block() {
         peer.wait_for_ctl(&["overview"], "since Kubo dropped").await;
         peer.ctl(&["recover", &huge]);
         cluster.wait_for_status(0, &huge, "pinned", 1).await;
+        peer.ctl(&["recover", &both]);
+        peer.wait_for_ctl(&["status", &both], "is missing").await;
         http::add(peer.rest_port(), "raw-leaves=true", text).await;
         peer.ctl(&["recover", &both]);
         cluster.wait_for_status(0, &both, "pinned", 1).await;

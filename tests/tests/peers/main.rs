@@ -256,6 +256,16 @@ const TESTS: &[(&str, &str, fn())] = &[
         uploads::collect_after_lost_pin,
     ),
     (
+        "collection_of_kubo_keeps_whole_content_of_a_failed_pin",
+        KUBO,
+        uploads::collect_before_whole_pin,
+    ),
+    (
+        "update_of_a_pin_with_a_dropped_block_of_kubo_is_not_pinned",
+        KUBO,
+        corrupt::update_damaged_pin,
+    ),
+    (
         "proxy_hashes_the_reads_of_kubo",
         KUBO,
         verify::hash_reads_of_proxy,

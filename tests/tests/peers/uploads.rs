@@ -11,6 +11,7 @@ use ipfs_cluster_ipfs::{
 use ipfs_cluster_protocol::{
     api::add::AddParams,
     content::{car::section, options::ImportOptions},
+    id::Cid,
     pin::PinMode,
 };
 use ipfs_cluster_runtime::env::{Addr, real};
@@ -48,7 +49,9 @@ pub(crate) fn collection_during_upload() {
             content: EntryContent::File(Box::pin(reader)),
             ..UploadEntry::bytes("second", "")
         };
-        let entries = vec![UploadEntry::bytes("first", random_bytes(3_000_000)), second];
+        let data = random_bytes(3_000_000);
+        let (_, blocks) = import_file(&data.clone().into(), &ImportOptions::default());
+        let entries = vec![UploadEntry::bytes("first", data), second];
         let params = AddParams {
             wrap_with_directory: true,
             ..AddParams::default()
@@ -57,12 +60,12 @@ pub(crate) fn collection_during_upload() {
         let lines = client.add(entries, &params).await.unwrap();
         wait_until("removal of blocks", Duration::from_secs(60), || async {
             let collected = client.gc(true).await.map_err(|e| e.to_string())?;
-            let removed = collected.peer_map.values().map(|peer| peer.keys.len());
-            match removed.sum::<usize>() {
-                // A new repository contains few blocks without a pin.
-                ..3 => Err("too few blocks".to_owned()),
-                _ => Ok(()),
-            }
+            let keys = collected.peer_map.values().flat_map(|peer| &peer.keys);
+            let is_uploaded = |cid: Cid| blocks.iter().any(|own| own.cid.0.hash() == cid.0.hash());
+            let has_removed = keys.filter_map(|key| key.key).any(is_uploaded);
+            has_removed
+                .then_some(())
+                .ok_or_else(|| "no block of the upload".to_owned())
         })
         .await;
         drop(writer);
@@ -172,6 +175,27 @@ pub(crate) fn collect_after_lost_pin() {
         .await;
         let read = kubo.command().args(["cat", "--offline", &cid]).output();
         assert!(read.unwrap().stdout == data);
+    });
+}
+
+/// The pin fails and has no size, as after a restart of the peer at which Kubo had lost it.
+pub(crate) fn collect_before_whole_pin() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let (peer, file) = (&cluster.peers[0], cluster.peers[0].dir.join("file"));
+        std::fs::write(&file, random_bytes(400_000)).unwrap();
+        let cid = kubo.run(&["add", "-Q", "--pin=false", file.to_str().unwrap()]);
+        assert_eq!(
+            peer.ctl(&["pin", "add", "--no-status", "--max-size=1000", &cid])
+                .0,
+            0
+        );
+        cluster.wait_for_status(0, &cid, "pin_error", 1).await;
+        let (code, out, err) = peer.ctl(&["ipfs", "gc"]);
+        assert!(code != 0 && (out + &err).contains(&cid), "{err}");
+        kubo.run(&["refs", "-r", "--offline", &cid]);
     });
 }
 

@@ -146,10 +146,11 @@ pub(super) async fn execute(context: JobContext, mut job: Job) -> JobResult {
     // neither for the release of a copy nor for the size that a tenant pays.
     if let Desired::Hold { spec, .. } = &mut wanted.desired
         && let Some(from) = spec.pin_update
-        && context.parts.ipfs.stored_blocks().hashes_new_pins()
-        && (is_moving
-            || wanted.of_tenants.is_some() && spec.needs_size()
-            || !context.has_whole_copy(from).await)
+        && (context.ledger.has_damage()
+            || context.parts.ipfs.stored_blocks().hashes_new_pins()
+                && (is_moving
+                    || wanted.of_tenants.is_some() && spec.needs_size()
+                    || !context.has_whole_copy(from).await))
     {
         spec.pin_update = None;
     }

@@ -86,7 +86,7 @@ impl JobContext {
     /// Returns the first of these roots that the IPFS node has pinned. The status table lags behind the last job.
     async fn first_whole_root(&self, roots: Vec<Cid>) -> Option<Cid> {
         let ipfs = &self.parts.ipfs;
-        if self.ledger.has_damage() && ipfs.stored_blocks().hashes_new_pins() {
+        if self.ledger.has_damage() {
             return None;
         }
         for root in roots {

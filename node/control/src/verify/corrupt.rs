@@ -11,6 +11,7 @@ use std::time::Duration;
 use ipfs_cluster_ipfs::{
     IpfsNode,
     integrity::{BlockEvent, BlockState},
+    kubo::only_kubo_reads,
 };
 use ipfs_cluster_protocol::{id::Cid, rpc::RpcRequest, time::Timestamp};
 use ipfs_cluster_runtime::env::wall_clock;
@@ -78,15 +79,19 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
     }
     for cid in blocks {
         let read_at = wall_clock();
-        let read = timeout(CHECK_INTERVAL, stored.read(&[cid])).await;
-        match read.ok().and_then(Result::ok).as_deref() {
-            Some([BlockState::Whole(_)]) => suspects.remove_block(cid),
-            Some([BlockState::Missing]) => missing.push(cid),
-            Some(_) => {
+        let Ok(read) = timeout(CHECK_INTERVAL, stored.read(&[cid])).await else {
+            break;
+        };
+        match read.as_deref() {
+            Ok([BlockState::Whole(_)]) => suspects.remove_block(cid),
+            // Kubo itself has found the damage of such a block, and now accepts its hash.
+            Err(error) if only_kubo_reads(error) => suspects.remove_block(cid),
+            Ok([BlockState::Missing]) => missing.push(cid),
+            Ok(_) => {
                 suspects.set_kept(read_at);
                 break;
             }
-            None => break,
+            Err(_) => break,
         }
     }
     if let Some(since) = suspects.set_missing(&missing) {

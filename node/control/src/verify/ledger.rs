@@ -311,20 +311,22 @@ impl Hashing<'_> {
         if !was_damaged {
             ledger.add_damaged(&[seq.0].into_iter().collect());
         }
-        self.report_lost_block(lost_block).await;
+        {
+            let lost_blocks = &mut ledger.sets.lock().lost_blocks;
+            lost_blocks.insert(seq, lost_block);
+            if lost_blocks.len() > LOST_BLOCKS_MAX {
+                lost_blocks.pop_front();
+            }
+        }
+        // Other pins can contain the blocks, too, if Kubo still has their bytes.
+        for cid in &report.corrupt_blocks {
+            report_if_corrupt(self.node, *cid).await;
+        }
         Ok(report)
     }
 
-    /// Ends the suspicion of a copy that the peer cannot hash, if the node has all of its blocks.
-    pub(crate) async fn check_complete(&self) -> Result<(), IpfsError> {
-        let depth = PinDepth::new(self.spec.mode, self.spec.pin_type == PinType::Shard);
-        let stored = self.node.stored_blocks();
-        stored.check_complete(&self.spec.cid, depth).await?;
-        self.set_whole();
-        Ok(())
-    }
-
-    fn set_whole(&self) {
+    /// Records that the copy has no bad block.
+    pub(crate) fn set_whole(&self) {
         // Damage that another walk found meanwhile may be newer than this read.
         if self.is_known {
             self.ledger.remove_damaged(self.seq);
@@ -332,18 +334,6 @@ impl Hashing<'_> {
         self.ledger
             .suspects
             .set_whole(self.spec.cid, self.spec.mode);
-    }
-
-    /// Records a block of this copy. Other pins can contain it, too, if Kubo keeps its corrupt bytes.
-    async fn report_lost_block(&self, cid: Cid) {
-        {
-            let blocks = &mut self.ledger.sets.lock().lost_blocks;
-            blocks.insert(self.seq, cid);
-            if blocks.len() > LOST_BLOCKS_MAX {
-                blocks.pop_front();
-            }
-        }
-        report_if_corrupt(self.node, cid).await;
     }
 }
 

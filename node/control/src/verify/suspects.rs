@@ -2,7 +2,7 @@
 //!
 //! Kubo accepts such a block for a new pin, and a pass skips a pin that is not complete yet.
 //!
-//! **Invariant:** if a job runs at any time at which Kubo has a known corrupt block, its root is suspect until it was read.
+//! **Invariant:** if a job runs at any time at which a corrupt block is known, its root is suspect until it was read.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -78,12 +78,6 @@ impl Drop for Pinning<'_> {
     }
 }
 
-impl State {
-    fn has_kept_block(&self) -> bool {
-        !self.blocks.is_empty() && !self.are_gone
-    }
-}
-
 impl Suspects {
     pub(super) fn load(&self, saved: SavedSuspects, now: Timestamp) {
         let mut state = self.state.lock();
@@ -123,7 +117,7 @@ impl Suspects {
 
     /// Returns whether Kubo has a block that is known to be corrupt.
     pub(crate) fn has_kept_block(&self) -> bool {
-        self.state.lock().has_kept_block()
+        matches!(self.first_block(), Some((_, false)))
     }
 
     /// Records that Kubo has a corrupt block. Returns whether the block is new.
@@ -137,20 +131,17 @@ impl Suspects {
         if is_new {
             state.blocks.push(cid);
         }
-        self.keep_blocks(&mut state, now);
+        (state.kept_at, state.are_gone) = (now, false);
+        for root in Vec::from_iter(state.jobs.keys().copied()) {
+            self.add_root(&mut state, root, Reason::Unhashed);
+        }
         is_new
     }
 
     /// Records that Kubo still had one of the blocks at this time.
     pub(super) fn set_kept(&self, at: Timestamp) {
-        self.keep_blocks(&mut self.state.lock(), at);
-    }
-
-    fn keep_blocks(&self, state: &mut State, at: Timestamp) {
+        let mut state = self.state.lock();
         (state.kept_at, state.are_gone) = (at, false);
-        for root in Vec::from_iter(state.jobs.keys().copied()) {
-            self.add_root(state, root, Reason::Unhashed);
-        }
     }
 
     /// Forgets a block that is whole again.
@@ -178,7 +169,7 @@ impl Suspects {
     pub(crate) fn begin_pin(&self, root: Cid) -> Pinning<'_> {
         let mut state = self.state.lock();
         *state.jobs.entry(root).or_default() += 1;
-        if state.has_kept_block() {
+        if !state.blocks.is_empty() {
             self.add_root(&mut state, root, Reason::Unhashed);
         }
         Pinning(self, root)
@@ -280,8 +271,6 @@ mod tests {
         assert_eq!(suspects.first_block(), Some((blocks[0], false)));
         assert_eq!(suspects.set_missing(&blocks), Some(Timestamp(5)));
         assert_eq!(suspects.set_missing(&blocks), None);
-        drop(suspects.begin_pin(cid(2)));
-        assert!(!suspects.has_root(&cid(2)));
 
         let suspects = restarted(&suspects, Timestamp(8));
         suspects.set_verified(Timestamp(4), Timestamp(9));

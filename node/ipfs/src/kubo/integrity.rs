@@ -13,6 +13,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     limits::{BLOCK_BYTES_MAX, DAG_PENDING_MAX},
+    pin::{PinSpec, PinType},
 };
 use serde::{Deserialize, de::IgnoredAny};
 use std::time::Duration;
@@ -35,9 +36,10 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(20);
 /// Part of that time for `block/rm` of a corrupt block. The command waits for all running pins of Kubo.
 const CORRUPT_RM_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Part of the error of an offline read for a missing block.
+const MISSING_LOCALLY: &str = "not found locally";
 /// End of the error for a block that the peer cannot hash.
-#[doc(hidden)]
-pub const ONLY_KUBO_READS: &str =
+const ONLY_KUBO_READS: &str =
     "exceeds 2 MiB or has an unsupported hash function, so only Kubo can read it";
 
 /// Line of `refs`.
@@ -87,26 +89,34 @@ impl StoredBlocks for Kubo {
         Ok(links)
     }
 
-    async fn check_complete(&self, root: &Cid, depth: PinDepth) -> Result<(), IpfsError> {
-        let levels = match depth {
+    async fn check_complete(&self, spec: &PinSpec) -> Result<(), IpfsError> {
+        let levels = match PinDepth::new(spec.mode, spec.pin_type == PinType::Shard) {
             PinDepth::Root => 0,
             PinDepth::Links => 1,
             PinDepth::All => -1,
         };
         let command = Command::new("refs")
-            .with_argument("arg", root)
+            .with_argument("arg", spec.cid)
             .with_argument("offline", true)
             .with_argument("recursive", true)
             .with_argument("unique", true)
             .with_argument("max-depth", levels);
         let timeout = self.timeouts.request;
-        let mut lines = self.rpc.post(command, timeout).await?.lines();
-        while let Some(RefLine { error, .. }) = lines.next(Instant::now() + timeout).await? {
-            if !error.is_empty() {
-                return Err(IpfsError::Rejected(error));
+        let walk = async {
+            let mut lines = self.rpc.post(command, timeout).await?.lines();
+            while let Some(RefLine { error, .. }) = lines.next(Instant::now() + timeout).await? {
+                if !error.is_empty() {
+                    return Err(IpfsError::Rejected(error));
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        };
+        walk.await.map_err(|error| match error {
+            IpfsError::Rejected(text) if text.contains(MISSING_LOCALLY) => {
+                IpfsError::NotFound(text)
+            }
+            error => error,
+        })
     }
 
     async fn discard(&self, cid: &Cid) -> Result<(), IpfsError> {
@@ -173,7 +183,6 @@ impl Kubo {
 
     pub(super) async fn read_stored(&self, cid: &Cid) -> Result<BlockState, IpfsError> {
         let only_kubo = || IpfsError::Rejected(format!("block {cid} {ONLY_KUBO_READS}"));
-        check_supported(cid).map_err(|_| only_kubo())?;
         if let Some(data) = inline_data(cid) {
             return Ok(BlockState::Whole(Bytes::copy_from_slice(data)));
         }
@@ -183,6 +192,7 @@ impl Kubo {
             .with_argument("offline", true);
         match self.rpc.post(command, timeout).await {
             Ok(response) => {
+                check_supported(cid).map_err(|_| only_kubo())?;
                 let data = response
                     .bytes_or(BLOCK_BYTES_MAX, timeout, only_kubo)
                     .await?;
@@ -201,6 +211,13 @@ impl Kubo {
     }
 }
 
+/// Returns whether a read has failed at a block that the peer cannot hash.
+#[doc(hidden)]
+#[must_use]
+pub fn only_kubo_reads(error: &IpfsError) -> bool {
+    matches!(error, IpfsError::Rejected(text) if text.ends_with(ONLY_KUBO_READS))
+}
+
 /// Returns what an error of `block/get` says about the block. Most errors say nothing, for example
 /// the refusal of a proxy.
 pub(super) fn state_in_error(error: &IpfsError) -> Option<BlockState> {
@@ -209,7 +226,7 @@ pub(super) fn state_in_error(error: &IpfsError) -> Option<BlockState> {
     };
     let (_, message) = text.split_once("Message: ")?;
     let has = |parts: &[&str]| parts.iter().any(|part| message.contains(part));
-    if has(&["not found locally", "could not find"]) {
+    if has(&[MISSING_LOCALLY, "could not find"]) {
         Some(BlockState::Missing)
     } else if has(&["different hash than requested", "was corrupt"]) {
         Some(BlockState::Corrupt)

@@ -49,7 +49,7 @@ use super::{
 };
 
 pub use self::{
-    blocks::CORRUPT_IN_KUBO, integrity::ONLY_KUBO_READS, inventory::NetworkUse,
+    blocks::CORRUPT_IN_KUBO, integrity::only_kubo_reads, inventory::NetworkUse,
     rpc::RequestDurations,
 };
 

@@ -3,12 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use futures::{StreamExt, TryStreamExt};
-use ipfs_cluster_ipfs::{GcEvent, RepoStat};
+use ipfs_cluster_ipfs::{GcEvent, IpfsError, RepoStat};
 use ipfs_cluster_protocol::{
     api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
     codec,
     limits::FRAME_BYTES_MAX,
-    pin::{Pin, PinPhase},
+    pin::Pin,
     rpc::{RpcRequest, RpcResponse},
     state::{PinSet, query},
 };
@@ -62,30 +62,29 @@ impl Cluster {
             }
         }
         // A pin that no peer can complete would prevent collections for good.
-        let mut needed = self
-            .endangered_pins()
-            .try_filter(|pin| std::future::ready(self.may_have_been_whole(pin)));
-        let cid = needed.try_next().await?.map(|pin| pin.spec.cid);
-        Ok(cid.map(|cid| {
-            format!(
-                "{cid}, which lacks copies elsewhere; try again when `status {cid}` shows all copies as pinned, \
-                 or unpin it if you no longer need it"
-            )
-        }))
+        let mut endangered = self.endangered_pins();
+        while let Some(pin) = endangered.try_next().await? {
+            if self.may_have_been_whole(&pin).await? {
+                let cid = pin.spec.cid;
+                return Ok(Some(format!(
+                    "{cid}, which lacks copies elsewhere; try again when `status {cid}` shows all copies as pinned, \
+                     or unpin it if you no longer need it"
+                )));
+            }
+        }
+        Ok(None)
     }
 
-    /// A whole pin has no size if Kubo had it before the cluster. After a restart, such a pin looks like a new one.
-    fn may_have_been_whole(&self, pin: &Pin) -> bool {
-        let has_not_failed = self.0.tables.read_own(|own| {
-            let shown = own.phases().get(pin.seq);
-            matches!(
-                shown,
-                None | Some((PinPhase::Pinned, _) | (PinPhase::PinQueued, None))
-            )
-        });
-        !pin.spec.needs_size()
-            || self.ledger().is_damaged(pin.seq)
-            || pin.is_held_by(&self.0.local_peer) && has_not_failed
+    /// Returns whether any node may have had all blocks of a pin. A pin that Kubo had before the cluster has no size.
+    async fn may_have_been_whole(&self, pin: &Pin) -> Result<bool, IpfsError> {
+        if !pin.spec.needs_size() || self.ledger().is_damaged(pin.seq) {
+            return Ok(true);
+        }
+        match self.0.ipfs.stored_blocks().check_complete(&pin.spec).await {
+            Err(error @ IpfsError::Unreachable(_)) => Err(error),
+            Err(IpfsError::NotFound(_)) => Ok(false),
+            _ => Ok(true),
+        }
     }
 
     /// Returns the size of the embedded node's store. Kubo would read its whole repository for this.

@@ -273,10 +273,13 @@ impl StatusView {
     /// Returns whether the status contains the last error. A queued pin without failed attempts
     /// waits for the IPFS node, and the error contains the reason.
     fn shows_error(&self, status: TrackerStatus, attempt: &AttemptInfo) -> bool {
-        use TrackerStatus::{ClusterError, PinError, UnpinError};
+        use TrackerStatus::{ClusterError, PinError, UnexpectedlyUnpinned, UnpinError};
         self.shows_last_error
             || attempt.attempts == 0
-            || matches!(status, ClusterError | PinError | UnpinError)
+            || matches!(
+                status,
+                ClusterError | PinError | UnexpectedlyUnpinned | UnpinError
+            )
     }
 
     fn peer_map<'a>(
