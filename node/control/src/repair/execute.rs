@@ -117,6 +117,16 @@ async fn release_replicas(
     let Some(pin) = pins.get(&release.seq) else {
         return;
     };
+    // After a change of the pin, its holders report their copies at different times.
+    let is_awaited = |peer| {
+        let phase = cluster
+            .status_tables()
+            .read(|t| Some(t.status(peer, pin.seq, Rev(0))?.0));
+        input.is_home(pin, peer) && matches!(phase, Some(PinPhase::PinQueued | PinPhase::Pinning))
+    };
+    if urgency == Urgency::Surplus && release.holders.iter().any(is_awaited) {
+        return;
+    }
     // A query lets the holder hash its copy, and the result would expire during a slow move.
     let mut reported = release.holders.clone();
     reported.retain(|peer| reports_copy(cluster, peer, pin.seq));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Candidates, Reserved};
+use super::{Candidates, PlacementRequest, Reserved, Rules};
 use crate::{
     id::{Cid, PeerId},
     pin::Pin,
@@ -15,6 +15,8 @@ pub struct Families {
     /// Family of each pin, and the bytes that the pin adds to it.
     pins: BTreeMap<Cid, (u64, u64)>,
     holders: BTreeSet<(u64, PeerId)>,
+    /// Like `holders`, without the pins that have a surplus copy.
+    homes: BTreeSet<(u64, PeerId)>,
     /// Holders of the base of each pin, unless all peers have it.
     pub(crate) base_holders: BTreeMap<Cid, Vec<PeerId>>,
 }
@@ -46,6 +48,17 @@ impl Families {
             .extend(self.of(cid).map(|(family, _)| (family, peer.clone())));
     }
 
+    pub(crate) fn add_home(&mut self, cid: &Cid, peer: &PeerId) {
+        self.homes
+            .extend(self.of(cid).map(|(family, _)| (family, peer.clone())));
+    }
+
+    /// Returns whether the family of a pin stays on a peer.
+    pub(crate) fn is_home(&self, cid: &Cid, peer: &PeerId) -> bool {
+        self.of(cid)
+            .is_some_and(|(family, _)| self.homes.contains(&(family, peer.clone())))
+    }
+
     /// Returns the bytes that a pin adds to a peer, if the peer holds its family.
     pub(super) fn added_on(&self, cid: &Cid, peer: &PeerId) -> Option<u64> {
         let (family, added) = self.of(cid)?;
@@ -66,6 +79,30 @@ impl Candidates {
     #[must_use]
     pub fn families(&self) -> &Families {
         &self.families
+    }
+
+    /// Moves the `confirmed` peers of its family among the first `count` holders of a pin, without harm to its rules and its spread.
+    pub(crate) fn prefer_family(
+        &self,
+        pin: &Pin,
+        rules: &Rules,
+        holders: &mut [PeerId],
+        count: usize,
+        confirmed: &[PeerId],
+    ) {
+        let has_family = |peer: &PeerId| self.families.is_home(&pin.spec.cid, peer);
+        let (first, others) = holders.split_at_mut(count.min(holders.len()));
+        for to in others
+            .iter_mut()
+            .filter(|peer| has_family(peer) && confirmed.contains(peer))
+        {
+            let request = PlacementRequest::new(&pin.spec, rules, first);
+            let gives_way =
+                |from: &PeerId| !has_family(from) && self.can_replace(&request, from, to);
+            if let Some(at) = first.iter().rposition(gives_way) {
+                std::mem::swap(&mut first[at], to);
+            }
+        }
     }
 
     /// Reserves space for a new copy. Later pins of its family follow it.

@@ -118,6 +118,13 @@ impl<'a> PlanInput<'a> {
         self.candidates.families().own_bytes(pin)
     }
 
+    /// Returns whether the other versions of a pin stay on a peer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_home(&self, pin: &Pin, peer: &PeerId) -> bool {
+        self.candidates.families().is_home(&pin.spec.cid, peer)
+    }
+
     fn is_movable(&self, pin: &Pin) -> bool {
         self.movable.is_some_and(|pins| pins.contains(pin.seq))
     }
@@ -273,7 +280,13 @@ impl RepairPlan {
 /// copies that rules reserve always need one.
 #[must_use]
 pub fn release_command(pin: &Pin, input: &PlanInput<'_>, confirmed: &[PeerId]) -> Option<Command> {
-    let need = repair_need(pin, input)?;
+    let mut need = repair_need(pin, input)?;
+    let candidates = input.candidates;
+    // A balance moves a family pin by pin.
+    if !input.is_movable(pin) {
+        let (peers, count) = (&mut need.kept_peers, need.target_replicas);
+        candidates.prefer_family(pin, &need.rules, peers, count, confirmed);
+    }
     let (confirmed, unconfirmed): (Vec<_>, Vec<_>) = need
         .kept_peers
         .iter()
@@ -301,7 +314,7 @@ pub fn release_command(pin: &Pin, input: &PlanInput<'_>, confirmed: &[PeerId]) -
         return None;
     }
     // A surplus copy is released from an unconfirmed peer first.
-    let (candidates, peers) = (input.candidates, [confirmed.clone(), unconfirmed].concat());
+    let peers = [confirmed.clone(), unconfirmed].concat();
     let keep = candidates.first_holders(&need.rules, peers, need.target_replicas);
     let safe = keep.iter().filter(|peer| confirmed.contains(peer));
     if candidates.vacancies(&need.rules, safe) > 0 {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use roaring::RoaringBitmap;
 
 use super::{
-    MemberHealth, PauseReason, PlanInput, RepairPause, RepairQueue, RepairSets, RepairStep,
+    MemberHealth, PauseReason, PlanInput, RepairPause, RepairQueue, RepairSets, RepairStep, SeqSet,
     Urgency, check_pause, plan, release_command, repair_need,
 };
 use crate::{
@@ -13,7 +13,8 @@ use crate::{
     gossip::{Metric, MetricVersion},
     id::{MemberNo, PinSeq, Rev},
     pin::Pin,
-    placement::{Availability, Candidate, Candidates},
+    placement::{Availability, Candidate, Candidates, Families},
+    records::share::Share,
     state::{
         query,
         tests::{TestState, peer, peers, spec},
@@ -77,6 +78,28 @@ fn urgency(pin: &Pin, members: &[MemberHealth]) -> Option<Urgency> {
     with(members, |input| {
         repair_need(pin, input).map(|need| need.urgency)
     })
+}
+
+#[test]
+fn surplus_copy_leaves_the_peer_without_the_family() {
+    let (members, pin) = ([1, 2, 3].map(member), pin(1, (2, 2), 2, &[1, 2, 3]));
+    let (mut view, mut families) = (view_of(&members), Families::default());
+    families.insert(&Share::new(pin.spec.cid, 10, None));
+    for holder in peers(&[1, 3]) {
+        families.add_home(&pin.spec.cid, &holder);
+    }
+    view.set_families(families);
+    let kept = |input, confirmed: &[u8]| match release_command(&pin, &input, &peers(confirmed))? {
+        Command::SetAllocations { allocations, .. } => Some(allocations),
+        other => panic!("{other:?}"),
+    };
+    let input = || PlanInput::new(&members, GRACE_MS, false, &view);
+    assert_eq!(kept(input(), &[1, 2, 3]), Some(peers(&[1, 3])));
+    assert_eq!(kept(input(), &[1, 2]), Some(peers(&[1, 2])));
+    let mut moving = SeqSet::default();
+    moving.insert(pin.seq);
+    let balance = input().with_balance(Some(&moving));
+    assert_eq!(kept(balance, &[1, 2, 3]), Some(peers(&[1, 2])));
 }
 
 #[test]

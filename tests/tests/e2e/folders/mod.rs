@@ -272,6 +272,29 @@ fn versions_and_similar_uploads_stay_together_through_a_drain() {
 }
 
 #[test]
+fn version_returns_to_its_folder_after_a_pin_on_all_peers() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(3)).await;
+        let (peer, first) = (&cluster.peers[0], cluster.peers[0].addresses().id.clone());
+        user.ctl(peer, &format!("peers cordon {first}"));
+        write_data(peer);
+        for night in 0..2 {
+            write(peer, "data/log", night.to_string());
+            save(&user, peer, "--replication 1 ");
+        }
+        user.ctl(peer, &format!("peers uncordon {first}"));
+        let before = holders(&user, peer, "photos").await;
+        user.ctl(peer, "add -r --wait --name temporary data");
+        user.ctl(peer, "pin rm temporary");
+        wait_until("release of the surplus copies", LIMIT, || async {
+            let after = holders(&user, peer, "photos").await;
+            (after == before).then_some(()).ok_or(format!("{after:?}"))
+        })
+        .await;
+    });
+}
+
+#[test]
 fn balance_moves_whole_folders() {
     run_test(async {
         let (cluster, user) = start_with_login(Setup::with_peers(2)).await;

@@ -32,10 +32,19 @@ pub fn families(
         };
         families.insert(&share);
         for other in share.base.iter().chain(&share.successors) {
-            if let Some(Pin { allocations, .. }) = pin_by_cid(read, other)? {
-                allocations
-                    .iter()
-                    .for_each(|peer| families.add_holder(cid, peer));
+            if let Some(Pin {
+                allocations,
+                target_copies,
+                ..
+            }) = pin_by_cid(read, other)?
+            {
+                let has_surplus = allocations.len() as u64 > u64::from(target_copies);
+                for peer in &allocations {
+                    families.add_holder(cid, peer);
+                    if !has_surplus {
+                        families.add_home(cid, peer);
+                    }
+                }
                 if share.base == Some(*other) && !allocations.is_empty() {
                     families.base_holders.insert(*cid, allocations);
                 }
