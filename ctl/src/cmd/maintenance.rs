@@ -303,18 +303,7 @@ impl CommandContext {
                 DrainState::Left(peer) => peer,
             };
             has_started = true;
-            let is_down = (overview.peers.iter())
-                .any(|peer| peer.id == *id && peer.state.contains(&PeerState::Down));
-            let cause = match (is_down, left.pins) {
-                (true, _) if matches!(goal, DrainGoal::Removed) => {
-                    "; the peer is down, and may have last copies of pins or of the trash; start it, or use --no-drain if its disk is lost"
-                }
-                (true, _) => {
-                    "; the peer is down, and may have last copies of pins or of the trash; start it to end sooner"
-                }
-                (false, 0) => "; the leader checks the copies on the other peers",
-                (false, _) => "",
-            };
+            let cause = cause_of_delay(&overview, id, goal, left);
             progress.update(format!("{}{cause}", drain_progress(left)));
             if left.pins == 0 || left.no_target < left.pins {
                 moved_at = Instant::now();
@@ -451,6 +440,31 @@ impl ProgressOutput {
 impl Drop for ProgressOutput {
     fn drop(&mut self) {
         self.finish();
+    }
+}
+
+/// Returns the end of the progress line of a drain.
+fn cause_of_delay(
+    overview: &Overview,
+    id: &PeerId,
+    goal: DrainGoal,
+    left: &RepairPeer,
+) -> &'static str {
+    let is_down =
+        (overview.peers.iter()).any(|peer| peer.id == *id && peer.state.contains(&PeerState::Down));
+    let has_damage = (overview.problems.iter()).any(|p| p.code == ProblemCode::ContentLost);
+    match (is_down, left.pins) {
+        (true, _) if matches!(goal, DrainGoal::Removed) => {
+            "; the peer is down, and may have last copies of pins or of the trash; start it, or use --no-drain if its disk is lost"
+        }
+        (true, _) => {
+            "; the peer is down, and may have last copies of pins or of the trash; start it to end sooner"
+        }
+        _ if has_damage && left.seconds.is_none() => {
+            "; a damaged copy can delay this; repair it with `ipfs-cluster-ctl verify --wait`"
+        }
+        (false, 0) => "; the leader checks the copies on the other peers",
+        (false, _) => "",
     }
 }
 

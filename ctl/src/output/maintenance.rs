@@ -271,6 +271,8 @@ fn progress(peer: &RepairPeer, report: &RepairReport, now: Duration) -> String {
         "waits for a target".to_owned()
     } else if let Some(seconds) = peer.seconds {
         format!("about {} left", format_span(Duration::from_secs(seconds)))
+    } else if report.paused.is_empty() && (report.enabled || peer.state == "draining") {
+        "waits for copies".to_owned()
     } else {
         "paused".to_owned()
     }

@@ -347,8 +347,8 @@ impl Components {
         );
         let sampler = sampler.with_certificates(self.cluster.https().clone());
         let sampler = sampler.with_verification(&self.cluster);
-        monitor::start_publishing(sampler, &self.net, &self.monitor, &mut workers);
         self.start_verification(&mut workers).await;
+        monitor::start_publishing(sampler, &self.net, &self.monitor, &mut workers);
         self.start_tracker(inbox, &mut workers);
         workers.spawn(
             "own checks",

@@ -74,11 +74,12 @@ pub async fn run(cluster: Cluster, settings: Settings, env: Env) {
     load(cluster, settings, env).await.await;
 }
 
-/// Reads the known damage, which the tracker needs for its first scan. Returns the rest of [`run`].
+/// Reads the known damage, which the first scan and the first metrics need. Returns the rest of [`run`].
 #[doc(hidden)]
 pub async fn load(cluster: Cluster, settings: Settings, env: Env) -> BoxFuture<'static, ()> {
     let passes = &cluster.verifier().passes;
     let file = passes.load(&cluster, &settings, &env).await;
+    cluster.report_damage();
     Box::pin(async move {
         let _open = cluster.verifier().checks.open();
         let (searches, searched) = mpsc::channel(corrupt::SEARCHED_BLOCKS_MAX);

@@ -385,8 +385,8 @@ impl Detector<'_> {
             let pins = pin_count(member.lost_pins);
             let message = format!("{name} lost content of {pins} and fetches it again");
             let hint = format!(
-                "check the disk of {name}, and list the pins: ipfs-cluster-ctl status --filter \
-                 unexpectedly_unpinned"
+                "check the disk of {name}, run `ipfs-cluster-ctl verify --wait` if this lasts, and list the pins: \
+                 ipfs-cluster-ctl status --filter unexpectedly_unpinned"
             );
             let code = ProblemCode::ContentLost;
             let since = self.since(code, peer);
