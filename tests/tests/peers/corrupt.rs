@@ -164,9 +164,7 @@ pub(crate) fn pin_huge_block() {
         assert_eq!(peer.ctl(&["pin", "add", "--no-status", &both]).0, 0);
         peer.wait_for_ctl(&["status", &both], "is corrupt").await;
         drop_corrupt_block(&kubo);
-        peer.wait_for_ctl(&["overview"], "since Kubo dropped").await;
-        peer.ctl(&["recover", &huge]);
-        cluster.wait_for_status(0, &huge, "pinned", 1).await;
+        peer.wait_for_ctl(&["recover", &huge], ": PINNED").await;
         peer.ctl(&["recover", &both]);
         peer.wait_for_ctl(&["status", &both], "is missing").await;
         http::add(peer.rest_port(), "raw-leaves=true", text).await;

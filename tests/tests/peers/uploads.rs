@@ -15,7 +15,9 @@ use ipfs_cluster_protocol::{
     pin::PinMode,
 };
 use ipfs_cluster_runtime::env::{Addr, real};
-use ipfs_cluster_tests::{Cluster, Setup, http, import_file, random_bytes, run_test, wait_until};
+use ipfs_cluster_tests::{
+    Cluster, Peer, Setup, http, import_file, random_bytes, run_test, wait_until,
+};
 use serde_json::{Value, json};
 use tokio::{
     io::{copy, copy_bidirectional},
@@ -44,35 +46,51 @@ pub(crate) fn collection_during_upload() {
         .await;
         assert_eq!(response.unwrap().header("x-stream-error"), None);
 
-        let (writer, reader) = tokio::io::duplex(1024);
-        let second = UploadEntry {
-            content: EntryContent::File(Box::pin(reader)),
-            ..UploadEntry::bytes("second", "")
-        };
-        let data = random_bytes(3_000_000);
-        let (_, blocks) = import_file(&data.clone().into(), &ImportOptions::default());
-        let entries = vec![UploadEntry::bytes("first", data), second];
-        let params = AddParams {
-            wrap_with_directory: true,
-            ..AddParams::default()
-        };
-        let client = Client::new(vec![Target::parse(&peer.addresses().rest[0]).unwrap()]).unwrap();
-        let lines = client.add(entries, &params).await.unwrap();
-        wait_until("removal of blocks", Duration::from_secs(60), || async {
-            let collected = client.gc(true).await.map_err(|e| e.to_string())?;
-            let keys = collected.peer_map.values().flat_map(|peer| &peer.keys);
-            let is_uploaded = |cid: Cid| blocks.iter().any(|own| own.cid.0.hash() == cid.0.hash());
-            let has_removed = keys.filter_map(|key| key.key).any(is_uploaded);
-            has_removed
-                .then_some(())
-                .ok_or_else(|| "no block of the upload".to_owned())
-        })
-        .await;
-        drop(writer);
-        let last = lines.collect::<Vec<_>>().await.pop().unwrap();
-        let error = last.unwrap_err().to_string();
-        assert!(error.starts_with("upload is incomplete"), "{error}");
+        for _ in 0..10 {
+            match upload_and_collect(peer).await {
+                Err(error) => return assert!(error.starts_with("upload is incomplete"), "{error}"),
+                // The peer writes a block again that is collected before its check.
+                Ok(cid) => drop(node.run(&["dag", "stat", "--offline", &cid.to_string()])),
+            }
+        }
+        panic!("no upload has failed");
     });
+}
+
+/// Collects blocks of an upload before its end, and returns its result.
+async fn upload_and_collect(peer: &Peer) -> Result<Cid, String> {
+    let (writer, reader) = tokio::io::duplex(1024);
+    let second = UploadEntry {
+        content: EntryContent::File(Box::pin(reader)),
+        ..UploadEntry::bytes("second", "")
+    };
+    let data = random_bytes(3_000_000);
+    let (_, blocks) = import_file(&data.clone().into(), &ImportOptions::default());
+    let entries = vec![UploadEntry::bytes("first", data), second];
+    let params = AddParams {
+        wrap_with_directory: true,
+        ..AddParams::default()
+    };
+    let client = Client::new(vec![Target::parse(&peer.addresses().rest[0]).unwrap()]).unwrap();
+    let lines = client.add(entries, &params).await.unwrap();
+    wait_until("removal of blocks", Duration::from_secs(60), || async {
+        let collected = client.gc(true).await.map_err(|e| e.to_string())?;
+        let keys = collected.peer_map.values().flat_map(|peer| &peer.keys);
+        let is_uploaded = |cid: Cid| blocks.iter().any(|own| own.cid.0.hash() == cid.0.hash());
+        let has_removed = keys.filter_map(|key| key.key).any(is_uploaded);
+        has_removed
+            .then_some(())
+            .ok_or_else(|| "no block of the upload".to_owned())
+    })
+    .await;
+    drop(writer);
+    lines
+        .collect::<Vec<_>>()
+        .await
+        .pop()
+        .unwrap()
+        .map(|added| added.cid.unwrap())
+        .map_err(|error| error.to_string())
 }
 
 pub(crate) fn complete_waiting_pin() {

@@ -85,7 +85,11 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
         match read.as_deref() {
             Ok([BlockState::Whole(_)]) => suspects.remove_block(cid),
             // Kubo itself has found the damage of such a block, and now accepts its hash.
-            Err(error) if only_kubo_reads(error) => suspects.remove_block(cid),
+            Err(error)
+                if only_kubo_reads(error) && cluster.ipfs().hashes_reads().await == Ok(true) =>
+            {
+                suspects.remove_block(cid)
+            }
             Ok([BlockState::Missing]) => missing.push(cid),
             Ok(_) => {
                 suspects.set_kept(read_at);

@@ -13,7 +13,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     limits::{BLOCK_BYTES_MAX, DAG_PENDING_MAX},
-    pin::{PinSpec, PinType},
+    pin::{PinMode, PinSpec},
 };
 use serde::{Deserialize, de::IgnoredAny};
 use std::time::Duration;
@@ -25,7 +25,6 @@ use tokio::{
 use super::{Kubo, rpc::Command};
 use crate::{
     IpfsError,
-    embedded::PinDepth,
     integrity::{BlockEvent, BlockState, StoredBlocks},
 };
 
@@ -90,25 +89,22 @@ impl StoredBlocks for Kubo {
     }
 
     async fn check_complete(&self, spec: &PinSpec) -> Result<(), IpfsError> {
-        let levels = match PinDepth::new(spec.mode, spec.pin_type == PinType::Shard) {
-            PinDepth::Root => 0,
-            PinDepth::Links => 1,
-            PinDepth::All => -1,
+        // `refs` gives the same error for a missing block and for an unreadable one.
+        let command = match spec.mode {
+            PinMode::Direct => Command::new("block/stat"),
+            PinMode::Recursive => Command::new("dag/stat").with_argument("progress", true),
         };
-        let command = Command::new("refs")
+        let command = command
             .with_argument("arg", spec.cid)
-            .with_argument("offline", true)
-            .with_argument("recursive", true)
-            .with_argument("unique", true)
-            .with_argument("max-depth", levels);
+            .with_argument("offline", true);
         let timeout = self.timeouts.request;
         let walk = async {
-            let mut lines = self.rpc.post(command, timeout).await?.lines();
-            while let Some(RefLine { error, .. }) = lines.next(Instant::now() + timeout).await? {
-                if !error.is_empty() {
-                    return Err(IpfsError::Rejected(error));
-                }
-            }
+            let mut response = self.rpc.post(command, timeout).await?;
+            while response
+                .next_chunk(Instant::now() + timeout)
+                .await?
+                .is_some()
+            {}
             Ok(())
         };
         walk.await.map_err(|error| match error {

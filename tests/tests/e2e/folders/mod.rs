@@ -272,7 +272,7 @@ fn versions_and_similar_uploads_stay_together_through_a_drain() {
 }
 
 #[test]
-fn version_returns_to_its_folder_after_a_pin_on_all_peers() {
+fn versions_share_peers_after_a_temporary_pin() {
     run_test(async {
         let (cluster, user) = start_with_login(Setup::with_peers(3)).await;
         let (peer, first) = (&cluster.peers[0], cluster.peers[0].addresses().id.clone());
