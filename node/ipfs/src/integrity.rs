@@ -136,8 +136,13 @@ pub trait StoredBlocks: Send + Sync + fmt::Debug {
         Err(IpfsError::Rejected(format!("failed to decode block {cid}")))
     }
 
+    /// Like [`Self::read`] for one block, which may be larger than those that nodes exchange.
+    #[doc(hidden)]
+    async fn read_large(&self, cid: &Cid) -> Result<Option<BlockState>, IpfsError> {
+        Ok(self.read(&[*cid]).await?.pop())
+    }
+
     /// Fails unless the node finds all blocks of a pin on its disk, also those that [`Self::read`] refuses.
-    /// The error for a missing block is [`IpfsError::NotFound`].
     #[doc(hidden)]
     async fn check_complete(&self, spec: &PinSpec) -> Result<(), IpfsError> {
         Err(IpfsError::NotFound(format!("failed to read {}", spec.cid)))

@@ -432,6 +432,16 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// Removes the blocks that belong to no pin.
     async fn repo_gc(&self) -> Result<IpfsStream<GcEvent>, IpfsError>;
 
+    /// Like [`Self::repo_gc`], but keeps the stored blocks of these pins, which may be incomplete. Removes nothing if it
+    /// cannot keep them. The embedded node finds such pins itself.
+    #[doc(hidden)]
+    async fn repo_gc_sparing(
+        &self,
+        _pins: &[(Cid, PinMode)],
+    ) -> Result<IpfsStream<GcEvent>, IpfsError> {
+        Err(IpfsError::rejected("the node spares only its pins"))
+    }
+
     /// Returns the blocks without a pin that the latest garbage collection has kept.
     fn spared_blocks(&self) -> SparedBlocks {
         SparedBlocks::default()

@@ -44,7 +44,7 @@ pub enum TrackerStatus {
     UnpinQueued = 1024,
     /// Root of a sharded upload. The shards have their own pins.
     Sharded = 2048,
-    /// The content should be pinned, but is not, and no operation is active.
+    /// The peer has lost the pin or some of its blocks, and tries to fetch them again.
     UnexpectedlyUnpinned = 4096,
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ipfs_cluster_ipfs::{IpfsNode, integrity::BlockState};
 use ipfs_cluster_tests::{
     Cluster, Peer, Setup, corrupt::flip_stored_bit, http, random_bytes, run_test, wait_until,
 };
@@ -170,6 +171,27 @@ pub(crate) fn pin_huge_block() {
         http::add(peer.rest_port(), "raw-leaves=true", text).await;
         peer.ctl(&["recover", &both]);
         cluster.wait_for_status(0, &both, "pinned", 1).await;
+    });
+}
+
+pub(crate) fn follow_huge_block() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let (file, data) = (
+            tempfile::NamedTempFile::new().unwrap(),
+            random_bytes(3_000_000),
+        );
+        std::fs::write(&file, &data).unwrap();
+        let path = file.path().to_str().unwrap();
+        let cid = kubo
+            .run(&["block", "put", "--allow-big-block", path])
+            .parse()
+            .unwrap();
+        let stored = kubo.client().stored_blocks();
+        let whole = BlockState::Whole(data.clone().into());
+        assert!(stored.read_large(&cid).await == Ok(Some(whole)));
+        flip_stored_bit(&kubo.repo().join("blocks"), &data[..32]);
+        assert!(stored.read_large(&cid).await == Ok(Some(BlockState::Corrupt)));
     });
 }
 

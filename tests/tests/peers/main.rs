@@ -221,6 +221,21 @@ const TESTS: &[(&str, &str, fn())] = &[
         uploads::complete_waiting_pin,
     ),
     (
+        "upload_of_another_cid_completes_a_waiting_pin_of_kubo",
+        KUBO,
+        uploads::complete_pin_of_other_cid,
+    ),
+    (
+        "collection_of_kubo_keeps_the_rest_of_an_incomplete_pin",
+        KUBO,
+        uploads::collect_around_incomplete_pin,
+    ),
+    (
+        "huge_block_of_kubo_is_hashed_by_the_peer",
+        KUBO,
+        corrupt::follow_huge_block,
+    ),
+    (
         "pin_of_kubo_waits_for_an_abandoned_request",
         KUBO,
         uploads::wait_for_abandoned_request,

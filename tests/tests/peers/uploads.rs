@@ -108,6 +108,31 @@ pub(crate) fn complete_waiting_pin() {
     });
 }
 
+/// Stores a file of two blocks without a pin, and removes the first one. Returns the root and the second block.
+fn add_partly(kubo: &KuboDaemon, data: &[u8]) -> (String, String) {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, data).unwrap();
+    let cid = kubo.run(&["add", "-Q", "--pin=false", file.path().to_str().unwrap()]);
+    let leaves = kubo.run(&["refs", &cid]);
+    let (first, second) = leaves.split_once('\n').unwrap();
+    kubo.run(&["block", "rm", first]);
+    (cid, second.to_owned())
+}
+
+pub(crate) fn complete_pin_of_other_cid() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let (peer, data) = (&cluster.peers[0], random_bytes(400_000));
+        let (cid, _) = add_partly(&kubo, &data);
+        assert_eq!(peer.ctl(&["pin", "add", "--no-status", &cid]).0, 0);
+        kubo.wait_for_search().await;
+        http::add(peer.rest_port(), "", &data[..256 * 1024]).await;
+        cluster.wait_for_status(0, &cid, "pinned", 1).await;
+    });
+}
+
 /// Forwards connections to a port. That port sees the end of the first one only after `release`.
 async fn relay(listener: TcpListener, port: u16, release: oneshot::Receiver<()>) {
     let mut release = Some(release);
@@ -143,14 +168,14 @@ pub(crate) fn wait_for_abandoned_request() {
             ..KuboTimeouts::default()
         };
         let node = Kubo::new(addr, &real::env(), timeouts);
-        let (root, _) = import_file(&random_bytes(100).into(), &ImportOptions::default());
-        let request = NodePinRequest::new(root.cid, PinMode::Recursive, "");
+        let root: Cid = add_partly(&kubo, &random_bytes(400_000)).0.parse().unwrap();
+        let request = NodePinRequest::new(root, PinMode::Recursive, "");
         let stalled = node.pin(request, Box::new(drop)).await;
         assert!(matches!(stalled, Err(IpfsError::Stalled(_))), "{stalled:?}");
-        let error = node.pin_mode(root.cid).await.unwrap_err().to_string();
+        let error = node.pin_mode(root).await.unwrap_err().to_string();
         assert!(error.contains("canceled `pin add`"), "{error}");
         drop(release);
-        assert_eq!(node.pin_mode(root.cid).await, Ok(None));
+        assert_eq!(node.pin_mode(root).await, Ok(None));
     });
 }
 
@@ -159,17 +184,63 @@ pub(crate) fn collect_despite_waiting_pin() {
         let kubo = KuboDaemon::offline();
         let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
         let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
-        let (peer, file) = (&cluster.peers[0], cluster.peers[0].dir.join("file"));
-        std::fs::write(&file, random_bytes(400_000)).unwrap();
+        let peer = &cluster.peers[0];
         // Only a pin whose root is stored holds up a collection.
-        let cid = kubo.run(&["add", "-Q", "--pin=false", file.to_str().unwrap()]);
-        let leaves = kubo.run(&["refs", &cid]);
-        kubo.run(&["block", "rm", leaves.lines().next().unwrap()]);
+        let (cid, _) = add_partly(&kubo, &random_bytes(400_000));
         assert_eq!(peer.ctl(&["pin", "add", "--no-status", &cid]).0, 0);
         kubo.wait_for_search().await;
         assert_eq!(peer.ctl(&["ipfs", "gc"]).0, 0);
         peer.wait_for_ctl(&["status", &cid], "no progress for 10s")
             .await;
+    });
+}
+
+/// The state is that of a pin without a known size that Kubo lost, with one block, while the peer was down.
+pub(crate) fn collect_around_incomplete_pin() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let [(file, rest), (_, garbage)] =
+            [(); 2].map(|()| add_partly(&kubo, &random_bytes(400_000)));
+        // An interrupted collection has left its entry.
+        kubo.run(&[
+            "files",
+            "cp",
+            &format!("/ipfs/{garbage}"),
+            "/.ipfs-cluster-gc",
+        ]);
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let (peer, json) = (&cluster.peers[0], cluster.peers[0].dir.join("json"));
+        std::fs::write(&json, json!([{"/": file}]).to_string()).unwrap();
+        let cid = kubo.run(&["dag", "put", json.to_str().unwrap()]);
+        assert_eq!(peer.ctl(&["pin", "add", "--no-status", &cid]).0, 0);
+        kubo.wait_for_search().await;
+        let (code, out, err) = peer.ctl(&["ipfs", "gc"]);
+        assert_eq!(code, 0, "{out}{err}");
+        let is_stored = |cid: &String| {
+            let stat = kubo
+                .command()
+                .args(["block", "stat", "--offline", cid])
+                .output();
+            stat.unwrap().status.success()
+        };
+        assert_eq!(
+            [&cid, &file, &rest, &garbage].map(is_stored),
+            [true, true, true, false]
+        );
+        assert_eq!(kubo.run(&["files", "ls", "/"]), "");
+
+        // Kubo collects nothing while it has to follow the links of an invalid block.
+        assert_eq!(peer.ctl(&["pin", "rm", "--wait", &cid]).0, 0);
+        let invalid = kubo.run(&["block", "put", "--cid-codec=dag-pb", json.to_str().unwrap()]);
+        assert_eq!(peer.ctl(&["pin", "add", "--no-status", &invalid]).0, 0);
+        let (code, out, err) = peer.ctl(&["ipfs", "gc"]);
+        let text = out + &err;
+        assert!(
+            code != 0 && text.contains(&invalid) && text.contains("unpin"),
+            "{text}"
+        );
+        assert_eq!(kubo.run(&["files", "ls", "/"]), "");
     });
 }
 
@@ -185,12 +256,7 @@ pub(crate) fn collect_after_lost_pin() {
         let cid = kubo.run(&["add", "-Q", file.to_str().unwrap()]);
         assert_eq!(peer.ctl(&["pin", "add", "--wait", &cid]).0, 0);
         kubo.run(&["pin", "rm", &cid]);
-        // The peer refuses the collection until it has restored the pin.
-        wait_until("collection", Duration::from_secs(30), || {
-            let (code, out, err) = peer.ctl(&["ipfs", "gc"]);
-            std::future::ready((code == 0).then_some(()).ok_or(out + &err))
-        })
-        .await;
+        assert_eq!(peer.ctl(&["ipfs", "gc"]).0, 0);
         let read = kubo.command().args(["cat", "--offline", &cid]).output();
         assert!(read.unwrap().stdout == data);
     });
@@ -211,9 +277,8 @@ pub(crate) fn collect_before_whole_pin() {
             0
         );
         cluster.wait_for_status(0, &cid, "pin_error", 1).await;
-        let (code, out, err) = peer.ctl(&["ipfs", "gc"]);
-        assert!(code != 0 && (out + &err).contains(&cid), "{err}");
-        kubo.run(&["refs", "-r", "--offline", &cid]);
+        assert_eq!(peer.ctl(&["ipfs", "gc"]).0, 0);
+        kubo.run(&["dag", "stat", "--offline", &cid]);
     });
 }
 

@@ -117,19 +117,19 @@ async fn release_replicas(
     let Some(pin) = pins.get(&release.seq) else {
         return;
     };
-    // After a change of the pin, its holders report their copies at different times.
-    let is_awaited = |peer| {
-        let phase = cluster
-            .status_tables()
-            .read(|t| Some(t.status(peer, pin.seq, Rev(0))?.0));
-        input.is_home(pin, peer) && matches!(phase, Some(PinPhase::PinQueued | PinPhase::Pinning))
-    };
-    if urgency == Urgency::Surplus && release.holders.iter().any(is_awaited) {
+    // A query lets the holder hash its copy, and the result would expire during a slow move.
+    let (mut reported, mut pending) = (Vec::new(), Vec::new());
+    for peer in &release.holders {
+        match reported_phase(cluster, peer, pin.seq) {
+            Some(PinPhase::Pinned) => reported.push(peer.clone()),
+            // After a change of the pin, its holders report their copies at different times.
+            Some(PinPhase::PinQueued | PinPhase::Pinning) => pending.push(peer.clone()),
+            _ => {}
+        }
+    }
+    if input.awaits_family(pin, &reported, &pending) {
         return;
     }
-    // A query lets the holder hash its copy, and the result would expire during a slow move.
-    let mut reported = release.holders.clone();
-    reported.retain(|peer| reports_copy(cluster, peer, pin.seq));
     if release_command(pin, input, &reported).is_none() && !is_injected(Mutation::ReleaseOnGossip) {
         return;
     }
@@ -196,7 +196,11 @@ async fn ask_holders(cluster: &Cluster, release: &Release) -> Vec<Confirmation> 
     join_all(queries).await
 }
 
-pub(super) fn reports_copy(cluster: &Cluster, peer: &PeerId, seq: PinSeq) -> bool {
+fn reported_phase(cluster: &Cluster, peer: &PeerId, seq: PinSeq) -> Option<PinPhase> {
     let tables = cluster.status_tables();
-    tables.read(|t| matches!(t.status(peer, seq, Rev(0)), Some((PinPhase::Pinned, _))))
+    tables.read(|t| Some(t.status(peer, seq, Rev(0))?.0))
+}
+
+pub(super) fn reports_copy(cluster: &Cluster, peer: &PeerId, seq: PinSeq) -> bool {
+    reported_phase(cluster, peer, seq) == Some(PinPhase::Pinned)
 }

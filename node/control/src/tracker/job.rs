@@ -142,18 +142,7 @@ pub(super) async fn execute(context: JobContext, mut job: Job) -> JobResult {
         .pin
         .as_ref()
         .is_some_and(|pin| pin.allocations.len() as u64 > u64::from(pin.target_copies));
-    // A pin by difference trusts the blocks and the sizes of the old version. That suffices
-    // neither for the release of a copy nor for the size that a tenant pays.
-    if let Desired::Hold { spec, .. } = &mut wanted.desired
-        && let Some(from) = spec.pin_update
-        && (context.ledger.has_damage()
-            || context.parts.ipfs.stored_blocks().hashes_new_pins()
-                && (is_moving
-                    || wanted.of_tenants.is_some() && spec.needs_size()
-                    || !context.has_whole_copy(from).await))
-    {
-        spec.pin_update = None;
-    }
+    Box::pin(context.check_base(&mut wanted, is_moving)).await;
     let _turn = match is_moving {
         true => None,
         false => match Box::pin(context.prepare_root(&job, &mut wanted)).await {

@@ -61,7 +61,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::owned_pins::owns_pins;
 pub(crate) use self::{
-    base::is_whole_copy,
+    base::{Base, BaseState},
     scan::{IpfsPins, SCANNED_PINS_MAX, list_ipfs_pins},
 };
 use self::{owned_pins::OwnedPins, reconciler::Reconciler, workers::Workers};

@@ -48,7 +48,7 @@ impl ReceivedContent {
 
     /// Lets the job repeat its request, whose progress then counts from the start.
     ///
-    /// `block/put` does not always wake a request of Kubo that searches for the block.
+    /// A request of Kubo misses a block that arrives under another CID, or while its search begins.
     pub(super) fn repeat(&self) {
         if !self.is_whole.load(Ordering::Relaxed) {
             self.blocks.store(0, Ordering::Relaxed);

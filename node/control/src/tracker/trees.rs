@@ -5,18 +5,13 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use ipfs_cluster_protocol::{
-    claim::Owner,
-    id::Cid,
-    pin::{Pin, PinMode},
-    reconcile::Desired,
-    state::query,
-};
+use ipfs_cluster_protocol::{claim::Owner, id::Cid, pin::Pin, reconcile::Desired, state::query};
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{
     JobContext,
+    base::Base,
     job::{Job, JobResult},
     queue::Priority,
     tenant_pins::WantedPin,
@@ -85,12 +80,8 @@ impl JobContext {
 
     /// Returns the first of these roots that the IPFS node has pinned. The status table lags behind the last job.
     async fn first_whole_root(&self, roots: Vec<Cid>) -> Option<Cid> {
-        let ipfs = &self.parts.ipfs;
-        if self.ledger.has_damage() {
-            return None;
-        }
         for root in roots {
-            if ipfs.pin_mode(root).await == Ok(Some(PinMode::Recursive)) {
+            if self.is_whole(Base::Root(root)).await {
                 return Some(root);
             }
         }

@@ -9,9 +9,8 @@
 use std::time::Duration;
 
 use ipfs_cluster_ipfs::{
-    IpfsNode,
+    IpfsError, IpfsNode,
     integrity::{BlockEvent, BlockState},
-    kubo::only_kubo_reads,
 };
 use ipfs_cluster_protocol::{id::Cid, rpc::RpcRequest, time::Timestamp};
 use ipfs_cluster_runtime::env::wall_clock;
@@ -79,23 +78,16 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
     }
     for cid in blocks {
         let read_at = wall_clock();
-        let Ok(read) = timeout(CHECK_INTERVAL, stored.read(&[cid])).await else {
-            break;
-        };
-        match read.as_deref() {
-            Ok([BlockState::Whole(_)]) => suspects.remove_block(cid),
-            // Kubo itself has found the damage of such a block, and now accepts its hash.
-            Err(error)
-                if only_kubo_reads(error) && cluster.ipfs().hashes_reads().await == Ok(true) =>
-            {
-                suspects.remove_block(cid)
-            }
-            Ok([BlockState::Missing]) => missing.push(cid),
-            Ok(_) => {
+        match timeout(CHECK_INTERVAL, stored.read_large(&cid)).await {
+            Ok(Ok(Some(BlockState::Whole(_)))) => suspects.remove_block(cid),
+            Ok(Ok(Some(BlockState::Missing))) => missing.push(cid),
+            // One block keeps the warning, so the others need no read yet.
+            Ok(Ok(_)) => {
                 suspects.set_kept(read_at);
                 break;
             }
-            Err(_) => break,
+            Ok(Err(IpfsError::Rejected(_))) => {}
+            _ => break,
         }
     }
     if let Some(since) = suspects.set_missing(&missing) {

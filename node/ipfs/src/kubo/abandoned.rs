@@ -1,13 +1,19 @@
 //! Waits for the end of the requests for pins that this client has given up.
 //!
-//! `pin/add` first removes an existing pin of its CID. Until Kubo notices the closed connection, an abandoned request
-//! can therefore remove the pin that another one has made. `diag/cmds` shows when Kubo has canceled it.
+//! `pin/add` removes an existing pin of its CID as soon as Kubo has the root block. Until Kubo notices the closed connection,
+//! an abandoned request can therefore remove the pin that another one has made. To keep that time short, another command
+//! searches for the root, and a dropped request stays open until Kubo begins to respond or the timeout of pins ends.
+//! `diag/cmds` then shows when Kubo has canceled it.
 //!
 //! **Invariant:** `pin`, `unpin` and `pin_mode` of a CID wait until Kubo no longer lists a request that it has received.
-//! If the arrival is unknown or Kubo refuses the list, they wait until [`GRACE`] after a later response of Kubo.
+//! If the connection has failed before a response, or Kubo refuses the list, they wait until [`GRACE`] after a later response.
 
 use std::{
     collections::{BTreeSet, VecDeque},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -15,10 +21,11 @@ use ipfs_cluster_protocol::{id::Cid, limits::JSON_BODY_BYTES_MAX};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
+use tracing::Instrument;
 
 use super::{
     Kubo,
-    rpc::{Command, TAG_OPTION},
+    rpc::{Command, RpcResponse, TAG_OPTION},
 };
 use crate::IpfsError;
 
@@ -40,18 +47,25 @@ pub(super) struct AbandonedPins {
 struct Request {
     cid: Cid,
     tag: u64,
-    has_arrived: bool,
+    has_arrived: Arc<AtomicBool>,
     /// Time of the first response to a query that does not list the request.
     unlisted_since: Option<Instant>,
+}
+
+impl Request {
+    /// Returns whether [`RunningPin::send`] still waits for the start of the response.
+    fn is_open(&self) -> bool {
+        Arc::strong_count(&self.has_arrived) > 1
+    }
 }
 
 /// Request that counts as abandoned if it is dropped before [`Self::end`].
 pub(super) struct RunningPin<'a> {
     abandoned: Option<&'a AbandonedPins>,
     cid: Cid,
-    pub(super) tag: u64,
+    tag: u64,
     /// Whether Kubo has begun to respond.
-    pub(super) has_arrived: bool,
+    has_arrived: Arc<AtomicBool>,
 }
 
 impl AbandonedPins {
@@ -60,7 +74,7 @@ impl AbandonedPins {
             abandoned: Some(self),
             cid,
             tag: rand::random(),
-            has_arrived: false,
+            has_arrived: Arc::default(),
         }
     }
 
@@ -70,22 +84,45 @@ impl AbandonedPins {
         selected.map(|request| request.tag).collect()
     }
 
-    /// Forgets the ended ones of the requests that were abandoned before a query.
+    /// Forgets the ended ones of the requests that were closed before a query.
     fn update(&self, earlier: &BTreeSet<u64>, active: Option<&BTreeSet<u64>>) {
         let now = Instant::now();
         self.requests.lock().retain_mut(|request| match active {
             _ if !earlier.contains(&request.tag) => true,
             Some(active) if active.contains(&request.tag) => {
-                (request.has_arrived, request.unlisted_since) = (true, None);
+                request.has_arrived.store(true, Ordering::Relaxed);
+                request.unlisted_since = None;
                 true
             }
-            Some(_) if request.has_arrived => false,
+            Some(_) if request.has_arrived.load(Ordering::Relaxed) => false,
             _ => now < *request.unlisted_since.get_or_insert(now) + GRACE,
         });
     }
 }
 
 impl RunningPin<'_> {
+    /// Sends the request. With `stays_open`, it waits for the start of the response even if the caller gives up.
+    pub(super) async fn send(
+        &self,
+        kubo: &Kubo,
+        command: Command,
+        stays_open: bool,
+    ) -> Result<RpcResponse, IpfsError> {
+        let (rpc, timeout) = (kubo.rpc.clone(), kubo.timeouts.pin);
+        let (command, has_arrived) = (command.with_tag(self.tag), self.has_arrived.clone());
+        let request = async move {
+            let response = rpc.post(command, timeout).await;
+            let is_unknown = matches!(response, Err(IpfsError::Unreachable(_)));
+            has_arrived.store(!is_unknown, Ordering::Relaxed);
+            response
+        };
+        match stays_open {
+            true => (tokio::spawn(request.in_current_span()).await)
+                .map_err(|error| IpfsError::Unreachable(error.to_string()))?,
+            false => request.await,
+        }
+    }
+
     /// Records that Kubo has sent its result.
     pub(super) fn end(mut self) {
         self.abandoned = None;
@@ -101,7 +138,7 @@ impl Drop for RunningPin<'_> {
             requests.push_back(Request {
                 cid: self.cid,
                 tag: self.tag,
-                has_arrived: self.has_arrived,
+                has_arrived: std::mem::take(&mut self.has_arrived),
                 unlisted_since: None,
             });
         }
@@ -115,7 +152,7 @@ impl Kubo {
         let mut own = self.abandoned.tags(|request| request.cid == cid);
         while !own.is_empty() {
             // The requests of all CIDs share the grace time, for example after an outage of Kubo.
-            let earlier = self.abandoned.tags(|_| true);
+            let earlier = self.abandoned.tags(|request| !request.is_open());
             let active = self.active_tags().await?;
             self.abandoned.update(&earlier, active.as_ref());
             own = self.abandoned.tags(|request| own.contains(&request.tag));

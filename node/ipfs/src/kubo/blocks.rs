@@ -46,10 +46,11 @@ struct BlockPutLine {
     key: String,
 }
 
-/// Options of `block/put`, from which Kubo computes the CID. The version does not matter, because
-/// Kubo stores blocks by multihash.
+/// Options of `block/put`, from which Kubo computes the CID. Kubo stores a block by its multihash, but
+/// wakes only the requests that search for this exact CID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct BlockFormat {
+    is_v0: bool,
     codec: &'static str,
     hash: HashFunction,
     digest_len: usize,
@@ -63,6 +64,7 @@ impl BlockFormat {
             IpfsError::from(VerifyError::Unsupported { cid: *cid, code })
         };
         Ok(Self {
+            is_v0: u64::from(cid.0.version()) == 0,
             codec: match cid.0.codec() {
                 content::DAG_PB => "dag-pb",
                 content::DAG_CBOR => "dag-cbor",
@@ -75,8 +77,12 @@ impl BlockFormat {
     }
 
     fn block_put_command(self) -> Command {
+        let (option, value) = match self.is_v0 {
+            true => ("format", "v0"),
+            false => ("cid-codec", self.codec),
+        };
         let command = Command::new("block/put")
-            .with_argument("cid-codec", self.codec)
+            .with_argument(option, value)
             .with_argument("mhtype", self.hash.name())
             .with_argument("pin", false);
         let full_len = self.hash.digest(b"").digest().len();

@@ -30,13 +30,13 @@ use crate::{
 
 /// Number of concurrent requests for one read.
 const CONCURRENT_READS: usize = 4;
+/// Maximum size of a block for [`StoredBlocks::read_large`]. Kubo exchanges none above 4 MiB.
+const LARGE_BLOCK_BYTES_MAX: usize = 32 << 20;
 /// Time for which an upload waits for the removal of a damaged block.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(20);
 /// Part of that time for `block/rm` of a corrupt block. The command waits for all running pins of Kubo.
 const CORRUPT_RM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Part of the error of an offline read for a missing block.
-const MISSING_LOCALLY: &str = "not found locally";
 /// End of the error for a block that the peer cannot hash.
 const ONLY_KUBO_READS: &str =
     "exceeds 2 MiB or has an unsupported hash function, so only Kubo can read it";
@@ -55,6 +55,10 @@ impl StoredBlocks for Kubo {
     async fn read(&self, cids: &[Cid]) -> Result<Vec<BlockState>, IpfsError> {
         let cids = cids.iter().take(CONCURRENT_READS);
         try_join_all(cids.map(|cid| self.read_stored(cid))).await
+    }
+
+    async fn read_large(&self, cid: &Cid) -> Result<Option<BlockState>, IpfsError> {
+        self.read_up_to(cid, LARGE_BLOCK_BYTES_MAX).await.map(Some)
     }
 
     async fn fetch(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
@@ -89,7 +93,7 @@ impl StoredBlocks for Kubo {
     }
 
     async fn check_complete(&self, spec: &PinSpec) -> Result<(), IpfsError> {
-        // `refs` gives the same error for a missing block and for an unreadable one.
+        // The progress keeps a long walk from the timeout.
         let command = match spec.mode {
             PinMode::Direct => Command::new("block/stat"),
             PinMode::Recursive => Command::new("dag/stat").with_argument("progress", true),
@@ -98,21 +102,13 @@ impl StoredBlocks for Kubo {
             .with_argument("arg", spec.cid)
             .with_argument("offline", true);
         let timeout = self.timeouts.request;
-        let walk = async {
-            let mut response = self.rpc.post(command, timeout).await?;
-            while response
-                .next_chunk(Instant::now() + timeout)
-                .await?
-                .is_some()
-            {}
-            Ok(())
-        };
-        walk.await.map_err(|error| match error {
-            IpfsError::Rejected(text) if text.contains(MISSING_LOCALLY) => {
-                IpfsError::NotFound(text)
-            }
-            error => error,
-        })
+        let mut response = self.rpc.post(command, timeout).await?;
+        while response
+            .next_chunk(Instant::now() + timeout)
+            .await?
+            .is_some()
+        {}
+        Ok(())
     }
 
     async fn discard(&self, cid: &Cid) -> Result<(), IpfsError> {
@@ -178,6 +174,10 @@ impl Kubo {
     }
 
     pub(super) async fn read_stored(&self, cid: &Cid) -> Result<BlockState, IpfsError> {
+        self.read_up_to(cid, BLOCK_BYTES_MAX).await
+    }
+
+    async fn read_up_to(&self, cid: &Cid, bytes_max: usize) -> Result<BlockState, IpfsError> {
         let only_kubo = || IpfsError::Rejected(format!("block {cid} {ONLY_KUBO_READS}"));
         if let Some(data) = inline_data(cid) {
             return Ok(BlockState::Whole(Bytes::copy_from_slice(data)));
@@ -189,9 +189,7 @@ impl Kubo {
         match self.rpc.post(command, timeout).await {
             Ok(response) => {
                 check_supported(cid).map_err(|_| only_kubo())?;
-                let data = response
-                    .bytes_or(BLOCK_BYTES_MAX, timeout, only_kubo)
-                    .await?;
+                let data = response.bytes_or(bytes_max, timeout, only_kubo).await?;
                 Ok(BlockState::of(cid, data))
             }
             Err(error) => state_in_error(&error).ok_or(error),
@@ -222,7 +220,7 @@ pub(super) fn state_in_error(error: &IpfsError) -> Option<BlockState> {
     };
     let (_, message) = text.split_once("Message: ")?;
     let has = |parts: &[&str]| parts.iter().any(|part| message.contains(part));
-    if has(&[MISSING_LOCALLY, "could not find"]) {
+    if has(&["not found locally", "could not find"]) {
         Some(BlockState::Missing)
     } else if has(&["different hash than requested", "was corrupt"]) {
         Some(BlockState::Corrupt)

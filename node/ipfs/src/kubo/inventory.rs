@@ -109,7 +109,11 @@ impl Kubo {
     pub async fn mutable_root(&self) -> Result<Option<Cid>, IpfsError> {
         let command = Command::new("files/stat").with_argument("arg", "/");
         let stat: FilesStatResponse = self.rpc.post_json(command, self.timeouts.request).await?;
-        Ok((stat.entries > 0).then_some(stat.root))
+        if stat.entries == 0 {
+            return Ok(None);
+        }
+        self.check_only_own_files().await?;
+        Ok(Some(stat.root))
     }
 
     /// Returns the names of the keys for IPNS, without the key of the node itself.
@@ -131,7 +135,11 @@ impl Kubo {
 
     /// The key of the node itself counts only while the node publishes a name with it.
     pub(super) async fn files_and_keys(&self) -> Result<OwnData, IpfsError> {
-        let (files, mut keys) = (self.mutable_root().await?, self.keys().await?);
+        let files = {
+            let _turn = self.remove_leftover().await?;
+            self.mutable_root().await?
+        };
+        let mut keys = self.keys().await?;
         if self.own_name().await?.is_none() {
             keys.retain(|(name, _)| name != OWN_KEY);
         }

@@ -6,6 +6,7 @@
 mod abandoned;
 mod blocks;
 mod capacity;
+mod collection;
 mod integrity;
 mod inventory;
 mod paths;
@@ -92,6 +93,8 @@ pub struct Kubo {
     discarding: Arc<tokio::sync::Mutex<()>>,
     /// Start of the latest garbage collection, until Kubo responds to it.
     gc_started_at: Arc<Mutex<Weak<Instant>>>,
+    /// Whether the mutable files are known to have no entry for spared pins. Held while a collection uses it.
+    lacks_spared: Arc<tokio::sync::Mutex<bool>>,
     abandoned: Arc<abandoned::AbandonedPins>,
     block_events: broadcast::Sender<BlockEvent>,
     write_check: Arc<write_check::WriteCheck>,
@@ -132,21 +135,6 @@ struct SwarmPeer {
     peer: PeerId,
 }
 
-/// Line of `repo/gc`.
-#[derive(Deserialize)]
-struct GcLine {
-    #[serde(rename = "Key")]
-    key: Option<IpldLink>,
-    #[serde(rename = "Error", default)]
-    error: String,
-}
-
-#[derive(Deserialize)]
-struct IpldLink {
-    #[serde(rename = "/")]
-    cid: Cid,
-}
-
 /// Reads an integer, a number above `u64::MAX`, or the string of js-ipfs.
 fn lenient_u64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     #[derive(Deserialize)]
@@ -183,6 +171,7 @@ impl Kubo {
             reads_offline: false,
             discarding: Arc::default(),
             gc_started_at: Arc::default(),
+            lacks_spared: Arc::default(),
             abandoned: Arc::default(),
             block_events: broadcast::Sender::new(QUEUED_EVENTS_MAX),
             write_check: Arc::default(),
@@ -326,25 +315,14 @@ impl IpfsNode for Kubo {
     }
 
     async fn repo_gc(&self) -> Result<IpfsStream<GcEvent>, IpfsError> {
-        let started_at = Arc::new(Instant::now());
-        *self.gc_started_at.lock() = Arc::downgrade(&started_at);
-        let deadline = *started_at + self.timeouts.gc;
-        let command = Command::new("repo/gc").with_argument("stream-errors", true);
-        let lines = self.rpc.post(command, self.timeouts.gc).await?.lines();
-        let events = stream::try_unfold((lines, false), move |(mut lines, failed)| async move {
-            let line: Option<GcLine> = match lines.next(deadline).await {
-                // After errors, Kubo ends the response with another one, which only refers to them.
-                Err(IpfsError::Rejected(_)) if failed => None,
-                line => line?,
-            };
-            Ok(line.map(|line| match line.key {
-                Some(IpldLink { cid }) if line.error.is_empty() => {
-                    (GcEvent::Removed(cid), (lines, failed))
-                }
-                _ => (GcEvent::Failed(line.error), (lines, true)),
-            }))
-        });
-        Ok(events.boxed())
+        self.collect_sparing(&[]).await
+    }
+
+    async fn repo_gc_sparing(
+        &self,
+        pins: &[(Cid, PinMode)],
+    ) -> Result<IpfsStream<GcEvent>, IpfsError> {
+        self.collect_sparing(pins).await
     }
 
     async fn swarm_connect(&self, address: String) -> Result<(), IpfsError> {

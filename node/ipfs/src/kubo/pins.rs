@@ -7,7 +7,10 @@ use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
 use serde::{Deserialize, de};
 use tokio::time::Instant;
 
-use super::{Kubo, abandoned::RunningPin, rpc::Command};
+use super::{
+    Kubo,
+    rpc::{Command, RpcResponse},
+};
 use crate::{IpfsError, IpfsNode, IpfsStream, NodePinRequest, PinProgress};
 
 /// Maximum length of a pin name in Kubo, in bytes.
@@ -16,6 +19,9 @@ const IPFS_PIN_NAME_BYTES_MAX: usize = 255;
 /// Time without a new block after which a pin gives way to a later garbage collection. Kubo starts a collection only
 /// after its running pins, and lets all new ones wait for it.
 const PIN_BEFORE_GC_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Minimum time after which a proxy ends a request without a response.
+const PROXY_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// Line of `pin/add`. Kubo sends `{}` or a progress every half second, and `Pins` at the end.
 #[derive(Deserialize)]
@@ -82,15 +88,37 @@ fn pin_error(error: IpfsError) -> IpfsError {
 
 impl Kubo {
     /// Returns whether pins can have names, as in Kubo since version 0.26. The last version of
-    /// js-ipfs is 0.18.
+    /// js-ipfs is 0.18. After an error, the next call repeats the request.
+    async fn has_pin_names(&self) -> Result<bool, IpfsError> {
+        let check = async || Ok(version_supports_pin_names(&self.version().await?));
+        self.pin_names_supported
+            .get_or_try_init(check)
+            .await
+            .copied()
+    }
+
     pub(super) async fn supports_pin_names(&self) -> bool {
-        let check = async || {
-            let version = self.version().await?;
-            Ok::<_, IpfsError>(version_supports_pin_names(&version))
-        };
-        // After an error, the next pin repeats the request.
-        let supported = self.pin_names_supported.get_or_try_init(check).await;
-        supported.is_ok_and(|supported| *supported)
+        self.has_pin_names().await == Ok(true)
+    }
+
+    /// Lets Kubo fetch a block. A refusal is left to the following `pin/add`.
+    async fn search_root(&self, cid: Cid) -> Result<(), IpfsError> {
+        let deadline = Instant::now() + self.timeouts.pin;
+        loop {
+            let command = Command::new("block/stat").with_argument("arg", cid);
+            let started_at = Instant::now();
+            let found = self
+                .rpc
+                .post_json::<de::IgnoredAny>(command, deadline - started_at);
+            let Err(error @ IpfsError::Unreachable(_)) = found.await else {
+                return Ok(());
+            };
+            if Instant::now() >= deadline {
+                return Err(IpfsError::Stalled(self.timeouts.pin));
+            } else if started_at.elapsed() < PROXY_TIMEOUT_MIN {
+                return Err(error);
+            }
+        }
     }
 
     pub(super) async fn add_pin(
@@ -98,15 +126,22 @@ impl Kubo {
         request: &NodePinRequest,
         progress: &mut (dyn FnMut(PinProgress) + Send),
     ) -> Result<(), IpfsError> {
+        let has_names = self.has_pin_names().await;
         let mut command = Command::new("pin/add")
             .with_argument("arg", request.cid)
             .with_argument("recursive", request.mode == PinMode::Recursive)
             .with_argument("progress", true);
-        if !request.name.is_empty() && self.supports_pin_names().await {
+        if !request.name.is_empty() && has_names == Ok(true) {
             command = command.with_argument("name", truncated_name(&request.name));
         }
-        let mut running = self.abandoned.begin(request.cid);
-        let pinned = self.send_pin(command, &mut running, progress).await;
+        // Kubo removes an existing pin in order to rename it; see `abandoned`.
+        let may_remove_pin = has_names != Ok(false);
+        if may_remove_pin {
+            self.search_root(request.cid).await?;
+        }
+        let running = self.abandoned.begin(request.cid);
+        let response = running.send(self, command, may_remove_pin);
+        let pinned = self.follow_pin(response, progress).await;
         if !matches!(
             pinned,
             Err(IpfsError::Stalled(_) | IpfsError::Unreachable(_))
@@ -117,21 +152,19 @@ impl Kubo {
     }
 
     /// Waits until a pin is complete, or until its progress stalls.
-    async fn send_pin(
+    async fn follow_pin(
         &self,
-        command: Command,
-        running: &mut RunningPin<'_>,
+        response: impl Future<Output = Result<RpcResponse, IpfsError>>,
         progress: &mut (dyn FnMut(PinProgress) + Send),
     ) -> Result<(), IpfsError> {
         // A node without progress (js-ipfs) responds when the pin is complete.
-        let (command, started_at) = (command.with_tag(running.tag), Instant::now());
-        let mut lines = match self.rpc.post(command, self.timeouts.pin).await {
+        let started_at = Instant::now();
+        let mut lines = match response.await {
             Err(_) if started_at.elapsed() >= self.timeouts.pin => {
                 return Err(IpfsError::Stalled(self.timeouts.pin));
             }
             response => response?.lines(),
         };
-        running.has_arrived = true;
         let mut seen = PinProgress::default();
         let mut done = false;
         let mut last_progress = Instant::now();

@@ -61,6 +61,22 @@ fn scripted_kubo(steps: impl Fn(&ReceivedRequest) -> Vec<Step> + Send + Sync + '
     kubo(&ScriptedServer::new(steps))
 }
 
+/// Returns a current Kubo that has the root of each pin.
+fn with_root(
+    steps: impl Fn(&ReceivedRequest) -> Vec<Step> + Send + Sync + 'static,
+) -> Arc<ScriptedServer> {
+    ScriptedServer::new(move |got| match command(&got.target) {
+        "version" => recorded("version"),
+        "block/stat" => plain(200, "{}"),
+        _ => steps(got),
+    })
+}
+
+fn command(target: &str) -> &str {
+    let path = target.split('?').next().unwrap();
+    path.trim_start_matches("/api/v0/")
+}
+
 /// Returns the targets of the requests without their tags.
 fn untagged(server: &ScriptedServer) -> Vec<String> {
     let (mut targets, tag) = (server.targets(), format!("&{TAG_OPTION}="));
@@ -182,7 +198,7 @@ async fn recursive_pin_is_found_with_one_request() {
 
 #[tokio::test]
 async fn pin_add_reports_progress() {
-    let server = replay(&[("pin/add", "pin-add-progress-with-provider")]);
+    let server = with_root(|_| recorded("pin-add-progress-with-provider"));
     let (result, reported) = pin(&kubo(&server), request(PinMode::Recursive)).await;
     result.unwrap();
     assert_eq!(
@@ -193,7 +209,8 @@ async fn pin_add_reports_progress() {
         }]
     );
     let add = format!("pin/add?arg={ROOT}&recursive=true&progress=true");
-    assert_eq!(untagged(&server), [add]);
+    let search = format!("block/stat?arg={ROOT}");
+    assert_eq!(untagged(&server), ["version", &search, &add]);
 }
 
 #[tokio::test]
@@ -235,10 +252,7 @@ async fn trailer_error_after_200_is_reported() {
             1,
         ),
     ] {
-        let kubo = scripted_kubo(move |got| match got.target.contains("pin/ls") {
-            true => recorded("pin-ls-stream-arg-not-pinned"),
-            false => recorded(name),
-        });
+        let kubo = kubo(&with_root(move |_| recorded(name)));
         let (result, reported) = pin(&kubo, request(PinMode::Recursive)).await;
         assert!(
             matches!(&result, Err(IpfsError::Rejected(t)) if t == text),
@@ -250,17 +264,14 @@ async fn trailer_error_after_200_is_reported() {
 
 /// Returns a node whose pins never end. It sends `line(n)` every half second.
 fn endless(line: impl Fn(u64) -> String + Send + Sync + 'static) -> Kubo {
-    scripted_kubo(move |got| {
-        if got.target.contains("pin/ls") {
-            return recorded("pin-ls-stream-arg-not-pinned");
-        }
+    kubo(&with_root(move |_| {
         let mut steps = vec![chunked_head(200)];
         for n in 0..2000 {
             steps.push(Step::Wait(Duration::from_millis(500)));
             steps.push(chunk(line(n)));
         }
         steps
-    })
+    }))
 }
 
 #[tokio::test(start_paused = true)]
@@ -286,11 +297,10 @@ async fn pin_stalls_without_progress_despite_output() {
 #[tokio::test(start_paused = true)]
 async fn silent_pin_stalls_before_or_after_response_head() {
     for head in [false, true] {
-        let kubo = scripted_kubo(move |got| match (got.target.contains("pin/ls"), head) {
-            (true, _) => recorded("pin-ls-stream-arg-not-pinned"),
-            (_, true) => vec![chunked_head(200), Step::Wait(Duration::from_secs(9999))],
-            (_, false) => vec![Step::Wait(Duration::from_secs(9999))],
-        });
+        let kubo = kubo(&with_root(move |_| match head {
+            true => vec![chunked_head(200), Step::Wait(Duration::from_secs(9999))],
+            false => vec![Step::Wait(Duration::from_secs(9999))],
+        }));
         let (result, _) = pin(&kubo, request(PinMode::Recursive)).await;
         assert!(matches!(result, Err(IpfsError::Stalled(_))), "{result:?}");
     }
@@ -311,10 +321,7 @@ async fn pin_fails_on_incomplete_or_invalid_response() {
         },
     ];
     for ending in endings {
-        let kubo = scripted_kubo(move |got| match got.target.contains("pin/ls") {
-            true => recorded("pin-ls-stream-arg-not-pinned"),
-            false => ending(),
-        });
+        let kubo = kubo(&with_root(move |_| ending()));
         let (result, _) = pin(&kubo, request(PinMode::Recursive)).await;
         assert!(
             matches!(result, Err(IpfsError::Unreachable(_))),
@@ -328,7 +335,7 @@ async fn pin_update_is_tried_before_pin_add() {
     let mut wanted = request(PinMode::Recursive);
     wanted.update_from = Some(cid(OTHER));
     let serve = |update: &'static str| {
-        ScriptedServer::new(move |got| match &got.target {
+        with_root(move |got| match &got.target {
             t if t.contains(&format!("arg={OTHER}&type=recursive")) => {
                 recorded("pin-ls-arg-stream")
             }
@@ -346,7 +353,10 @@ async fn pin_update_is_tried_before_pin_add() {
     pin(&kubo(&server), wanted).await.0.unwrap();
     let targets = server.targets();
     assert_eq!(targets[1], update);
-    assert!(targets[2].starts_with("pin/add"), "{targets:?}");
+    assert!(
+        targets.last().unwrap().starts_with("pin/add"),
+        "{targets:?}"
+    );
 }
 
 #[tokio::test]
@@ -707,7 +717,7 @@ async fn only_reads_of_clients_report_corrupt_blocks() {
 /// Returns a node that notices the end of its first `pin/add` only after this number of queries.
 fn slow_to_cancel(queries: usize) -> Arc<ScriptedServer> {
     let state = Mutex::new((None, queries));
-    ScriptedServer::new(move |got| {
+    with_root(move |got| {
         let (tag, left) = &mut *state.lock().unwrap();
         match got.target.split('?').next().unwrap() {
             "/api/v0/pin/add" if tag.is_none() => {
@@ -745,7 +755,8 @@ async fn pin_is_untouched_until_an_abandoned_request_has_ended() {
             }
         }
         let targets = server.targets();
-        let commands = Vec::from_iter(targets.iter().filter_map(|t| t.split('?').next()));
+        let mut commands = Vec::from_iter(targets.iter().map(|target| command(target)));
+        commands.retain(|command| !["version", "block/stat"].contains(command));
         let list = "diag/cmds";
         assert_eq!(commands, ["pin/add", list, list, list, next, next]);
     }
@@ -766,19 +777,19 @@ async fn abandoned_requests_with_an_unknown_end_share_a_grace_time() {
     // Whether Kubo has begun its response, the status of its list, and whether the next request waits.
     for (has_arrived, status, waits) in [(true, 200, false), (false, 200, true), (true, 403, true)]
     {
-        let node = scripted_kubo(move |got| match got.target.split('?').next().unwrap() {
-            "/api/v0/pin/add" => {
-                let head = has_arrived.then(|| chunked_head(200)).into_iter();
-                head.chain([Step::Wait(Duration::from_secs(3600))])
-                    .collect()
+        let node = kubo(&with_root(move |got| match command(&got.target) {
+            "pin/add" if has_arrived => {
+                vec![chunked_head(200), Step::Wait(Duration::from_secs(3600))]
             }
-            "/api/v0/diag/cmds" => plain(status, "[]"),
+            "pin/add" => vec![Step::Close],
+            "diag/cmds" => plain(status, "[]"),
             _ => recorded("pin-ls-arg-stream"),
-        });
+        }));
         let roots = [cid(ROOT), cid(OTHER)];
         for root in roots {
             let first = pin(&node, NodePinRequest::new(root, PinMode::Recursive, ""));
-            assert!(tokio::time::timeout(GRACE, first).await.is_err());
+            let ended = tokio::time::timeout(GRACE, first).await;
+            assert_eq!(ended.is_err(), has_arrived);
         }
         for (root, waits) in roots.into_iter().zip([waits, false]) {
             let started_at = Instant::now();
@@ -790,6 +801,41 @@ async fn abandoned_requests_with_an_unknown_end_share_a_grace_time() {
             );
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pin_is_untouched_until_a_delayed_request_has_arrived() {
+    let delay = 20 * GRACE;
+    let node = kubo(&with_root(move |got| match command(&got.target) {
+        "pin/add" => vec![Step::Wait(delay), chunked_head(200), Step::Wait(delay)],
+        "diag/cmds" => plain(200, "[]"),
+        _ => recorded("pin-ls-arg-stream"),
+    }));
+    let (started_at, first) = (Instant::now(), pin(&node, request(PinMode::Recursive)));
+    assert!(tokio::time::timeout(GRACE, first).await.is_err());
+    node.pin_mode(cid(ROOT)).await.unwrap();
+    assert!((delay..delay + GRACE).contains(&started_at.elapsed()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn search_for_a_root_sends_no_pin_and_outlasts_a_proxy() {
+    let server = ScriptedServer::new(|got| match command(&got.target) {
+        "version" => recorded("version"),
+        _ => [vec![Step::Wait(Duration::from_secs(50))], plain(504, "")].concat(),
+    });
+    let (result, _) = pin(&kubo(&server), request(PinMode::Recursive)).await;
+    assert_eq!(result, Err(IpfsError::Stalled(KuboTimeouts::default().pin)));
+    let search = format!("block/stat?arg={ROOT}");
+    assert_eq!(server.targets(), ["version", &search, &search, &search]);
+}
+
+#[tokio::test]
+async fn collection_that_cannot_spare_a_pin_does_not_start() {
+    let server = ScriptedServer::new(|_| plain(403, "Kubo RPC Access Denied"));
+    let pins = [(cid(ROOT), PinMode::Recursive)];
+    let started = kubo(&server).repo_gc_sparing(&pins).await;
+    assert!(matches!(started, Err(IpfsError::Rejected(_))));
+    assert!(server.targets().iter().all(|t| command(t) != "repo/gc"));
 }
 
 #[test]

@@ -53,12 +53,6 @@ impl Families {
             .extend(self.of(cid).map(|(family, _)| (family, peer.clone())));
     }
 
-    /// Returns whether the family of a pin stays on a peer.
-    pub(crate) fn is_home(&self, cid: &Cid, peer: &PeerId) -> bool {
-        self.of(cid)
-            .is_some_and(|(family, _)| self.homes.contains(&(family, peer.clone())))
-    }
-
     /// Returns the bytes that a pin adds to a peer, if the peer holds its family.
     pub(super) fn added_on(&self, cid: &Cid, peer: &PeerId) -> Option<u64> {
         let (family, added) = self.of(cid)?;
@@ -82,6 +76,7 @@ impl Candidates {
     }
 
     /// Moves the `confirmed` peers of its family among the first `count` holders of a pin, without harm to its rules and its spread.
+    /// Returns the peers of the family among these first holders.
     pub(crate) fn prefer_family(
         &self,
         pin: &Pin,
@@ -89,8 +84,11 @@ impl Candidates {
         holders: &mut [PeerId],
         count: usize,
         confirmed: &[PeerId],
-    ) {
-        let has_family = |peer: &PeerId| self.families.is_home(&pin.spec.cid, peer);
+    ) -> Vec<PeerId> {
+        let Some((family, _)) = self.families.of(&pin.spec.cid) else {
+            return Vec::new();
+        };
+        let has_family = |peer: &PeerId| self.families.homes.contains(&(family, peer.clone()));
         let (first, others) = holders.split_at_mut(count.min(holders.len()));
         for to in others
             .iter_mut()
@@ -103,6 +101,7 @@ impl Candidates {
                 std::mem::swap(&mut first[at], to);
             }
         }
+        Vec::from_iter(first.iter().filter(|peer| has_family(peer)).cloned())
     }
 
     /// Reserves space for a new copy. Later pins of its family follow it.

@@ -118,11 +118,26 @@ impl<'a> PlanInput<'a> {
         self.candidates.families().own_bytes(pin)
     }
 
-    /// Returns whether the other versions of a pin stay on a peer.
+    /// Returns whether the release of a surplus copy has to wait, because it would keep one of the `pending` peers for
+    /// the other versions of the pin. The `reported` peers have their copies.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_home(&self, pin: &Pin, peer: &PeerId) -> bool {
-        self.candidates.families().is_home(&pin.spec.cid, peer)
+    pub fn awaits_family(&self, pin: &Pin, reported: &[PeerId], pending: &[PeerId]) -> bool {
+        let need = repair_need(pin, self).filter(|need| need.urgency == Urgency::Surplus);
+        need.is_some_and(|mut need| {
+            let kept = self.prefer_family(pin, &mut need, &[reported, pending].concat());
+            kept.iter().any(|peer| pending.contains(peer))
+        })
+    }
+
+    /// Orders the kept peers of a pin, and returns those that stay for its family. A balance moves a family pin by pin.
+    fn prefer_family(&self, pin: &Pin, need: &mut RepairNeed, holders: &[PeerId]) -> Vec<PeerId> {
+        if self.is_movable(pin) {
+            return Vec::new();
+        }
+        let (peers, count) = (&mut need.kept_peers, need.target_replicas);
+        self.candidates
+            .prefer_family(pin, &need.rules, peers, count, holders)
     }
 
     fn is_movable(&self, pin: &Pin) -> bool {
@@ -282,11 +297,7 @@ impl RepairPlan {
 pub fn release_command(pin: &Pin, input: &PlanInput<'_>, confirmed: &[PeerId]) -> Option<Command> {
     let mut need = repair_need(pin, input)?;
     let candidates = input.candidates;
-    // A balance moves a family pin by pin.
-    if !input.is_movable(pin) {
-        let (peers, count) = (&mut need.kept_peers, need.target_replicas);
-        candidates.prefer_family(pin, &need.rules, peers, count, confirmed);
-    }
+    input.prefer_family(pin, &mut need, confirmed);
     let (confirmed, unconfirmed): (Vec<_>, Vec<_>) = need
         .kept_peers
         .iter()

@@ -96,9 +96,13 @@ fn surplus_copy_leaves_the_peer_without_the_family() {
     let input = || PlanInput::new(&members, GRACE_MS, false, &view);
     assert_eq!(kept(input(), &[1, 2, 3]), Some(peers(&[1, 3])));
     assert_eq!(kept(input(), &[1, 2]), Some(peers(&[1, 2])));
+    let awaits = |reported, pending| input().awaits_family(&pin, &peers(reported), &peers(pending));
+    assert!(awaits(&[1, 2], &[3]) && awaits(&[2, 3], &[1]));
+    assert!(!awaits(&[1, 3], &[2]) && !awaits(&[1, 2], &[]));
     let mut moving = SeqSet::default();
     moving.insert(pin.seq);
     let balance = input().with_balance(Some(&moving));
+    assert!(!balance.awaits_family(&pin, &peers(&[1, 2]), &peers(&[3])));
     assert_eq!(kept(balance, &[1, 2, 3]), Some(peers(&[1, 2])));
 }
 

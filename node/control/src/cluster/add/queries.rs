@@ -16,7 +16,6 @@ use ipfs_cluster_protocol::{
     content::{Block, hash::check_supported},
     id::Cid,
     mutation::{Mutation, is_injected},
-    pin::PinPhase,
     state::query,
 };
 use serde::{Deserialize, Serialize};
@@ -25,7 +24,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{cluster::Cluster, tracker::is_whole_copy};
+use crate::{
+    cluster::Cluster,
+    tracker::{Base, BaseState},
+};
 
 /// Time for which a check waits until this peer has pinned a base that has just arrived.
 const BASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -294,19 +296,10 @@ impl Cluster {
         };
         let deadline = Instant::now() + BASE_TIMEOUT;
         loop {
-            let is_whole = is_whole_copy(&pin, &self.0.tables, self.ledger(), &**self.ipfs()).await;
-            let phase = self
-                .0
-                .tables
-                .read_own(|own| Some(own.phases().get(pin.seq)?.0));
-            match phase {
-                _ if self.ledger().has_damage() || self.ipfs().has_damage() => {
-                    return Some(BlockReply::DamagedBase);
-                }
-                _ if is_whole => return None,
-                Some(PinPhase::PinError | PinPhase::UnexpectedlyUnpinned) => {
-                    return Some(BlockReply::DamagedBase);
-                }
+            let state = Base::Pin(&pin).state(&self.0.tables, self.ledger(), &**self.ipfs());
+            match state.await {
+                BaseState::Whole => return None,
+                BaseState::Damaged => return Some(BlockReply::DamagedBase),
                 _ if Instant::now() >= deadline => return Some(BlockReply::NoBase),
                 _ => sleep(BASE_TIMEOUT / 200).await,
             }

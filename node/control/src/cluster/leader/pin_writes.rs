@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ipfs_cluster_protocol::{
-    api::hint::with_hint,
+    api::hint::Reason,
     claim::{Claim, ClaimCommand, Owner},
     command::{Command, IfRev, LEVEL_TRASH, Session},
     content::links::check_codec,
@@ -31,13 +31,16 @@ pub(in crate::cluster) fn check_request(
 ) -> Result<(), WriteError> {
     let is_past = |at: Timestamp| at <= monitor.corrected_clock();
     if spec.expire_at.is_some_and(is_past) {
-        return Err(WriteError::invalid("pin.ExpireAt set before current time"));
+        return Err(WriteError::Invalid(Reason::new(
+            "pin.ExpireAt set before current time",
+            "give a later expiry; a duration counts from the start of the request, and includes the time of an upload",
+        )));
     }
     if let Err(error) = check_codec(&spec.cid)
         && spec.mode == PinMode::Recursive
     {
         let text = format!("cannot follow the links of {}: {error}", spec.cid);
-        return Err(WriteError::invalid(with_hint(
+        return Err(WriteError::Invalid(Reason::new(
             text,
             "pin only this block with the mode direct",
         )));

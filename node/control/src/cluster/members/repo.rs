@@ -3,12 +3,11 @@
 use std::sync::atomic::Ordering;
 
 use futures::{StreamExt, TryStreamExt};
-use ipfs_cluster_ipfs::{GcEvent, IpfsError, RepoStat};
+use ipfs_cluster_ipfs::{GcEvent, IpfsError, IpfsStream, RepoStat};
 use ipfs_cluster_protocol::{
     api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
     codec,
     limits::FRAME_BYTES_MAX,
-    pin::Pin,
     rpc::{RpcRequest, RpcResponse},
     state::{PinSet, query},
 };
@@ -19,6 +18,8 @@ use crate::cluster::{Cluster, ClusterError, rpc::call_error};
 /// Maximum encoded size of the blocks that the response of one peer names. The garbage collection
 /// removes further blocks without naming them, so that the response fits into a frame.
 const GC_KEYS_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
+/// Maximum number of pins that a collection of Kubo spares. Their links fit into one block.
+const SPARED_PINS_MAX: usize = 10_000;
 /// Time without progress after which a collection starts before the IPFS node has followed all unpins.
 const UNPINS_STALLED_AFTER: Duration = Duration::from_secs(3);
 const UNPINS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -51,40 +52,48 @@ impl Cluster {
         Ok(all)
     }
 
-    /// Describes content that the IPFS node has without a pin and must keep, with the next step.
-    async fn needed_content(&self) -> Result<Option<String>, ClusterError> {
+    /// Starts a collection that spares the content which the IPFS node has without a pin and must keep.
+    async fn start_collection(&self) -> Result<IpfsStream<GcEvent>, ClusterError> {
+        let ipfs = &self.0.ipfs;
+        // The embedded node spares such blocks itself.
+        if ipfs.has_member_source() {
+            return Ok(ipfs.repo_gc().await?);
+        }
+        // Kubo that does not respond would seem to have all blocks.
+        ipfs.version().await?;
+        let mut pins = Vec::new();
         for spec in self.interrupted_pins().await? {
-            if !self.0.ipfs.lacks_block(spec.cid).await {
-                return Ok(Some(format!(
-                    "{}, whose pin was interrupted; run `trash restore` or `trash empty` with `--reason interrupted`",
-                    spec.cid
-                )));
+            if !ipfs.lacks_block(spec.cid).await {
+                pins.push((spec.cid, spec.mode));
             }
         }
-        // A pin that no peer can complete would prevent collections for good.
-        let mut endangered = self.endangered_pins();
+        let is_interrupted = !pins.is_empty();
+        let mut endangered = self.endangered_pins().take(SPARED_PINS_MAX + 1);
         while let Some(pin) = endangered.try_next().await? {
-            if self.may_have_been_whole(&pin).await? {
-                let cid = pin.spec.cid;
-                return Ok(Some(format!(
-                    "{cid}, which lacks copies elsewhere; try again when `status {cid}` shows all copies as pinned, \
-                     or unpin it if you no longer need it"
-                )));
-            }
+            pins.push((pin.spec.cid, pin.spec.mode));
         }
-        Ok(None)
-    }
-
-    /// Returns whether any node may have had all blocks of a pin. A pin that Kubo had before the cluster has no size.
-    async fn may_have_been_whole(&self, pin: &Pin) -> Result<bool, IpfsError> {
-        if !pin.spec.needs_size() || self.ledger().is_damaged(pin.seq) {
-            return Ok(true);
-        }
-        match self.0.ipfs.stored_blocks().check_complete(&pin.spec).await {
-            Err(error @ IpfsError::Unreachable(_)) => Err(error),
-            Err(IpfsError::NotFound(_)) => Ok(false),
-            _ => Ok(true),
-        }
+        let Some((cid, _)) = pins.first() else {
+            return Ok(ipfs.repo_gc().await?);
+        };
+        let cause = match pins.len() > SPARED_PINS_MAX {
+            true => format!("it spares at most {SPARED_PINS_MAX} pins"),
+            false => match ipfs.repo_gc_sparing(&pins).await {
+                Err(IpfsError::Rejected(cause)) => cause,
+                started => return Ok(started?),
+            },
+        };
+        let content = match is_interrupted {
+            true => format!(
+                "{cid}, whose pin was interrupted; run `trash restore` or `trash empty` with `--reason interrupted`"
+            ),
+            false => format!(
+                "{cid}, which lacks copies elsewhere; try again when `status {cid}` shows all copies as pinned, \
+                 or unpin it if you no longer need it"
+            ),
+        };
+        Err(ClusterError::invalid(format!(
+            "refused to collect garbage: the IPFS node cannot keep the blocks of {content} ({cause})"
+        )))
     }
 
     /// Returns the size of the embedded node's store. Kubo would read its whole repository for this.
@@ -120,18 +129,8 @@ impl Cluster {
     /// Collects the garbage of this peer's IPFS node.
     pub(crate) async fn local_repo_gc(&self) -> Result<RepoGcPeer, ClusterError> {
         self.wait_for_unpins().await?;
-        // The embedded node spares such blocks itself.
-        if !self.0.ipfs.has_member_source()
-            && let Some(content) = self.needed_content().await?
-        {
-            // A node that does not respond lacks no block.
-            self.0.ipfs.repo_stat().await?;
-            return Err(ClusterError::invalid(format!(
-                "refused to collect garbage: the IPFS node has blocks of {content}"
-            )));
-        }
         let before = self.embedded_bytes().await;
-        let mut collected = self.0.ipfs.repo_gc().await?;
+        let mut collected = self.start_collection().await?;
         let mut own = RepoGcPeer {
             peer: self.0.local_peer.clone(),
             peername: self.0.settings.peer_name.clone(),
@@ -153,7 +152,7 @@ impl Cluster {
                 // The stream ends, but the removed blocks are known.
                 Err(error) => {
                     own.error = error.to_string();
-                    break;
+                    continue;
                 }
             };
             if key.key.is_some() {
