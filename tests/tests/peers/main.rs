@@ -231,6 +231,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         uploads::collect_around_incomplete_pin,
     ),
     (
+        "collection_of_kubo_keeps_the_blocks_below_a_lost_one",
+        KUBO,
+        uploads::collect_after_lost_link,
+    ),
+    (
         "huge_block_of_kubo_is_hashed_by_the_peer",
         KUBO,
         corrupt::follow_huge_block,

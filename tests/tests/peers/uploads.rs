@@ -195,7 +195,6 @@ pub(crate) fn collect_despite_waiting_pin() {
     });
 }
 
-/// The state is that of a pin without a known size that Kubo lost, with one block, while the peer was down.
 pub(crate) fn collect_around_incomplete_pin() {
     run_test(async {
         let kubo = KuboDaemon::offline();
@@ -241,6 +240,30 @@ pub(crate) fn collect_around_incomplete_pin() {
             "{text}"
         );
         assert_eq!(kubo.run(&["files", "ls", "/"]), "");
+    });
+}
+
+pub(crate) fn collect_after_lost_link() {
+    run_test(async {
+        for loses_root in [false, true] {
+            let kubo = KuboDaemon::offline();
+            let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+            let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+            let (peer, path) = (&cluster.peers[0], cluster.peers[0].dir.join("file"));
+            std::fs::write(&path, random_bytes(400_000)).unwrap();
+            let root = kubo.run(&["add", "-Qw", path.to_str().unwrap()]);
+            assert_eq!(peer.ctl(&["pin", "add", "--wait", &root]).0, 0);
+            let file = kubo.run(&["refs", &root]);
+            let leaves = kubo.run(&["refs", &file]);
+            kubo.run(&["pin", "rm", &root]);
+            kubo.run(&["block", "rm", if loses_root { &root } else { &file }]);
+            let (code, out, err) = peer.ctl(&["ipfs", "gc"]);
+            let text = out + &err;
+            assert!(code != 0 && text.contains(&root), "{text}");
+            for leaf in leaves.lines() {
+                kubo.run(&["block", "stat", "--offline", leaf]);
+            }
+        }
     });
 }
 

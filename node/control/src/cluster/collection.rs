@@ -112,7 +112,10 @@ impl Cluster {
     /// Only holders that confirm their copies now count. The `silent` ones are not asked again.
     async fn lacks_copies(&self, pin: &Pin, silent: &Mutex<BTreeSet<PeerId>>) -> bool {
         let local = &self.0.local_peer;
-        if pin.spec.holders() == Holders::NoPeer || self.0.ipfs.lacks_block(pin.spec.cid).await {
+        // A damaged copy may have lost only its root.
+        if pin.spec.holders() == Holders::NoPeer
+            || !self.ledger().is_damaged(pin.seq) && self.0.ipfs.lacks_block(pin.spec.cid).await
+        {
             return false;
         }
         let members = self.member_watch().borrow().clone();

@@ -29,6 +29,10 @@ pub(crate) enum BaseState {
     Absent,
 }
 
+fn has_damage(ledger: &CopyLedger, ipfs: &dyn IpfsNode) -> bool {
+    ledger.has_damage() || ipfs.has_damage()
+}
+
 impl Base<'_> {
     pub(crate) async fn state(
         self,
@@ -36,10 +40,9 @@ impl Base<'_> {
         ledger: &CopyLedger,
         ipfs: &dyn IpfsNode,
     ) -> BaseState {
-        let has_damage = || ledger.has_damage() || ipfs.has_damage();
         let is_pinned = async |cid| ipfs.pin_mode(cid).await == Ok(Some(PinMode::Recursive));
         let is_whole = match self {
-            _ if has_damage() => return BaseState::Damaged,
+            _ if has_damage(ledger, ipfs) => return BaseState::Damaged,
             Self::Root(cid) => is_pinned(cid).await,
             Self::Pin(Pin { spec, seq, .. }) => {
                 match tables.read_own(|own| Some(own.phases().get(*seq)?.0)) {
@@ -59,7 +62,7 @@ impl Base<'_> {
         };
         match is_whole {
             // The check may have found some.
-            _ if has_damage() => BaseState::Damaged,
+            _ if has_damage(ledger, ipfs) => BaseState::Damaged,
             true => BaseState::Whole,
             false => BaseState::Absent,
         }
@@ -80,7 +83,8 @@ impl JobContext {
         };
         let Some(from) = spec.pin_update else { return };
         let is_usable = if !self.parts.ipfs.stored_blocks().hashes_new_pins() {
-            self.is_whole(Base::Root(from)).await
+            // Kubo refuses an update without the old pin.
+            !has_damage(&self.ledger, &*self.parts.ipfs)
         } else if is_moving || wanted.of_tenants.is_some() && spec.needs_size() {
             // The blocks and the sizes of the old version suffice neither for the release of a copy
             // nor for the size that a tenant pays.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     content::{
         Block, DAG_PB, RAW,
@@ -84,7 +84,9 @@ impl Kubo {
         self.send_blocks(&[directory]).await?;
         *lacks_spared = false;
         self.run_on_files(copy).await?;
-        let (events, node) = (self.collect_garbage().await?, self.clone());
+        // Only a failure to spare the pins is the error of this function.
+        let events = stream::iter([self.collect_garbage().await]).try_flatten();
+        let node = self.clone();
         let removal = async move {
             drop(lacks_spared);
             if let Err(error) = node.remove_leftover().await {
@@ -136,6 +138,7 @@ impl Kubo {
         if !*lacks_spared && self.has_spared().await? {
             let command = Command::new("files/rm")
                 .with_argument("arg", SPARED_PATH)
+                .with_argument("recursive", true)
                 .with_argument("force", true);
             self.run_on_files(command).await?;
         }

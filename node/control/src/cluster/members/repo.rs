@@ -7,7 +7,9 @@ use ipfs_cluster_ipfs::{GcEvent, IpfsError, IpfsStream, RepoStat};
 use ipfs_cluster_protocol::{
     api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
     codec,
+    id::Cid,
     limits::FRAME_BYTES_MAX,
+    pin::{PinMode, PinSpec},
     rpc::{RpcRequest, RpcResponse},
     state::{PinSet, query},
 };
@@ -23,6 +25,32 @@ const SPARED_PINS_MAX: usize = 10_000;
 /// Time without progress after which a collection starts before the IPFS node has followed all unpins.
 const UNPINS_STALLED_AFTER: Duration = Duration::from_secs(3);
 const UNPINS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Reason why a collection must keep content that the IPFS node has not pinned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Interrupted,
+    LacksCopies,
+    /// The pin lacks copies, and the one of this peer was whole.
+    Damaged,
+}
+
+impl Need {
+    fn refusal(self, cid: Cid, cause: &str) -> ClusterError {
+        let content = match self {
+            Self::Interrupted => format!(
+                "{cid}, whose pin was interrupted; run `trash restore` or `trash empty` with `--reason interrupted`"
+            ),
+            Self::LacksCopies | Self::Damaged => format!(
+                "{cid}, which lacks copies elsewhere; try again when `status {cid}` shows all copies as pinned, \
+                 or unpin it if you no longer need it"
+            ),
+        };
+        ClusterError::invalid(format!(
+            "refused to collect garbage: the IPFS node cannot keep the blocks of {content} ({cause})"
+        ))
+    }
+}
 
 impl Cluster {
     /// Collects the garbage of this peer's IPFS node, or of all IPFS nodes one after the other.
@@ -64,36 +92,50 @@ impl Cluster {
         let mut pins = Vec::new();
         for spec in self.interrupted_pins().await? {
             if !ipfs.lacks_block(spec.cid).await {
+                self.check_reachable(&spec, Need::Interrupted).await?;
                 pins.push((spec.cid, spec.mode));
             }
         }
-        let is_interrupted = !pins.is_empty();
+        let mut first = pins.first().map(|(cid, _)| (*cid, Need::Interrupted));
         let mut endangered = self.endangered_pins().take(SPARED_PINS_MAX + 1);
         while let Some(pin) = endangered.try_next().await? {
+            let need = match self.ledger().is_damaged(pin.seq) {
+                true => Need::Damaged,
+                false => Need::LacksCopies,
+            };
+            self.check_reachable(&pin.spec, need).await?;
             pins.push((pin.spec.cid, pin.spec.mode));
+            first.get_or_insert((pin.spec.cid, need));
         }
-        let Some((cid, _)) = pins.first() else {
+        let Some((cid, need)) = first else {
             return Ok(ipfs.repo_gc().await?);
         };
-        let cause = match pins.len() > SPARED_PINS_MAX {
-            true => format!("it spares at most {SPARED_PINS_MAX} pins"),
-            false => match ipfs.repo_gc_sparing(&pins).await {
-                Err(IpfsError::Rejected(cause)) => cause,
-                started => return Ok(started?),
-            },
-        };
-        let content = match is_interrupted {
-            true => format!(
-                "{cid}, whose pin was interrupted; run `trash restore` or `trash empty` with `--reason interrupted`"
-            ),
-            false => format!(
-                "{cid}, which lacks copies elsewhere; try again when `status {cid}` shows all copies as pinned, \
-                 or unpin it if you no longer need it"
-            ),
-        };
-        Err(ClusterError::invalid(format!(
-            "refused to collect garbage: the IPFS node cannot keep the blocks of {content} ({cause})"
-        )))
+        if pins.len() > SPARED_PINS_MAX {
+            return Err(need.refusal(
+                cid,
+                &format!("a collection spares at most {SPARED_PINS_MAX} pins"),
+            ));
+        }
+        match ipfs.repo_gc_sparing(&pins).await {
+            Err(IpfsError::Rejected(cause)) => Err(need.refusal(cid, &cause)),
+            started => Ok(started?),
+        }
+    }
+
+    /// Fails if the node may have blocks of a pin that no link reaches. A fetch leaves none, because it starts at the root.
+    async fn check_reachable(&self, spec: &PinSpec, need: Need) -> Result<(), ClusterError> {
+        // A pin that no peer has ever completed would prevent collections for good.
+        if spec.mode == PinMode::Direct || spec.needs_size() && need != Need::Damaged {
+            return Ok(());
+        }
+        match self.0.ipfs.stored_blocks().check_complete(spec).await {
+            Ok(()) => Ok(()),
+            Err(error @ IpfsError::Unreachable(_)) => Err(error.into()),
+            Err(error) => Err(need.refusal(
+                spec.cid,
+                &format!("no link reaches the blocks below a missing one: {error}"),
+            )),
+        }
     }
 
     /// Returns the size of the embedded node's store. Kubo would read its whole repository for this.
