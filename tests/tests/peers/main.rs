@@ -236,6 +236,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         uploads::collect_after_lost_link,
     ),
     (
+        "backup_reveals_a_root_that_kubo_has_lost",
+        KUBO,
+        uploads::back_up_without_root,
+    ),
+    (
         "huge_block_of_kubo_is_hashed_by_the_peer",
         KUBO,
         corrupt::follow_huge_block,

@@ -245,25 +245,56 @@ pub(crate) fn collect_around_incomplete_pin() {
 
 pub(crate) fn collect_after_lost_link() {
     run_test(async {
-        for loses_root in [false, true] {
+        for (loses_root, event) in [(false, ""), (true, ""), (true, "restart"), (true, "change")] {
             let kubo = KuboDaemon::offline();
             let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
-            let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+            let setup = Setup::with_peers(1).with_ipfs_node(0, &address);
+            let mut cluster = Cluster::start(setup).await;
             let (peer, path) = (&cluster.peers[0], cluster.peers[0].dir.join("file"));
             std::fs::write(&path, random_bytes(400_000)).unwrap();
-            let root = kubo.run(&["add", "-Qw", path.to_str().unwrap()]);
-            assert_eq!(peer.ctl(&["pin", "add", "--wait", &root]).0, 0);
-            let file = kubo.run(&["refs", &root]);
+            let (_, root, _) = peer.ctl(&["add", "-Qw", "--wait", path.to_str().unwrap()]);
+            let root = root.trim();
+            let file = kubo.run(&["refs", root]);
             let leaves = kubo.run(&["refs", &file]);
-            kubo.run(&["pin", "rm", &root]);
-            kubo.run(&["block", "rm", if loses_root { &root } else { &file }]);
-            let (code, out, err) = peer.ctl(&["ipfs", "gc"]);
+            if event == "restart" {
+                assert_eq!(cluster.peers[0].stop().await, Some(0));
+            }
+            kubo.run(&["pin", "rm", root]);
+            kubo.run(&["block", "rm", if loses_root { root } else { &file }]);
+            if event == "restart" {
+                cluster.restart(0).await;
+            } else if event == "change" {
+                let change = ["pin", "set", "--metadata", "a=b", root];
+                assert_eq!(cluster.peers[0].ctl(&change).0, 0);
+            }
+            let (code, out, err) = cluster.peers[0].ctl(&["ipfs", "gc"]);
             let text = out + &err;
-            assert!(code != 0 && text.contains(&root), "{text}");
+            assert!(
+                code != 0 && text.contains(root) && text.contains("no link reaches"),
+                "{text}"
+            );
             for leaf in leaves.lines() {
                 kubo.run(&["block", "stat", "--offline", leaf]);
             }
         }
+    });
+}
+
+pub(crate) fn back_up_without_root() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let (peer, backup) = (&cluster.peers[0], cluster.peers[0].dir.join("backup"));
+        let cid = http::add(peer.rest_port(), "", &random_bytes(400_000)).await;
+        cluster.wait_for_status(0, &cid, "pinned", 1).await;
+        kubo.run(&["pin", "rm", &cid]);
+        kubo.run(&["block", "rm", &cid]);
+        let (code, _, err) = peer.ctl(&["backup", "--content", backup.to_str().unwrap()]);
+        assert!(code == 4 && err.contains("verify CID"), "{err}");
+        cluster
+            .wait_for_status(0, &cid, "unexpectedly_unpinned", 1)
+            .await;
     });
 }
 

@@ -152,7 +152,7 @@ impl CommandContext {
         }
         if report.incomplete.count > report.incomplete.unpinned {
             eprintln!(
-                "next: find the cause with `ipfs-cluster-ctl pin explain CID`, and repeat the backup"
+                "next: find the cause with `ipfs-cluster-ctl verify CID` and `pin explain CID`, and repeat the backup"
             );
         } else if report.incomplete.count > 0 {
             eprintln!("next: repeat the backup");

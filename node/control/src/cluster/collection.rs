@@ -12,13 +12,17 @@ use ipfs_cluster_protocol::{
     id::PeerId,
     pin::{Holders, Pin, PinMode, PinPhase, PinSpec},
     rpc::Confirmation,
+    state::PinSet,
     time::Timestamp,
 };
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
-use super::{Cluster, ClusterError, Inner, ItemStream, Sender};
-use crate::tracker::{IpfsPins, SCANNED_PINS_MAX, list_ipfs_pins};
+use super::{Cluster, ClusterError, Inner, ItemStream, Sender, leader::last_copies::had_content};
+use crate::{
+    repair::reports_usable_copy,
+    tracker::{IpfsPins, SCANNED_PINS_MAX, list_ipfs_pins},
+};
 
 /// Number of pins that are examined at a time.
 const CONCURRENT_PINS: usize = 32;
@@ -57,14 +61,22 @@ impl LateCluster {
     #[must_use]
     pub fn endangered_pins(&self) -> ItemStream<Pin> {
         match self.get() {
-            Some(cluster) => cluster.endangered_pins(),
+            Some(cluster) => cluster.endangered_pins().map_ok(|found| found.pin).boxed(),
             None => stream::iter([Err(not_ready())]).boxed(),
         }
     }
 }
 
+/// Pin that has fewer copies than its minimum without the blocks on this node.
+#[derive(Debug)]
+pub(super) struct Endangered {
+    pub(super) pin: Pin,
+    /// Whether another holder has confirmed a whole copy.
+    pub(super) is_elsewhere: bool,
+}
+
 impl Cluster {
-    pub(super) fn endangered_pins(&self) -> ItemStream<Pin> {
+    pub(super) fn endangered_pins(&self) -> ItemStream<Endangered> {
         let cluster = self.clone();
         let pins = async move {
             // The collection of the embedded node reads its pins itself.
@@ -78,9 +90,12 @@ impl Cluster {
                 let shared = shared.clone();
                 async move {
                     let (cluster, listed, silent) = &*shared;
-                    let is_endangered = !cluster.is_pinned(&pin, listed.as_ref()).await?
-                        && cluster.lacks_copies(&pin, silent).await;
-                    Ok(is_endangered.then_some(pin))
+                    if cluster.is_pinned(&pin, listed.as_ref()).await?
+                        || !cluster.may_have_blocks(&pin).await?
+                    {
+                        return Ok(None);
+                    }
+                    Ok(cluster.ask_other_holders(pin, silent).await)
                 }
             })
         };
@@ -109,19 +124,46 @@ impl Cluster {
         Ok(false)
     }
 
-    /// Only holders that confirm their copies now count. The `silent` ones are not asked again.
-    async fn lacks_copies(&self, pin: &Pin, silent: &Mutex<BTreeSet<PeerId>>) -> bool {
-        let local = &self.0.local_peer;
-        // A damaged copy may have lost only its root.
-        if pin.spec.holders() == Holders::NoPeer
-            || !self.ledger().is_damaged(pin.seq) && self.0.ipfs.lacks_block(pin.spec.cid).await
-        {
-            return false;
+    /// Returns whether this or another peer once had all blocks of a pin.
+    pub(super) async fn was_whole(&self, pin: &Pin) -> Result<bool, ClusterError> {
+        let segment = pin.seq.segment_and_offset().0;
+        let had_copy = self.read_state(move |state| state.set_segment(PinSet::HadCopy, segment));
+        Ok(self.ledger().is_damaged(pin.seq) || had_content(pin, &had_copy.await?))
+    }
+
+    /// Returns whether the node has the root of a pin, or may have lost only that block.
+    async fn may_have_blocks(&self, pin: &Pin) -> Result<bool, ClusterError> {
+        if pin.spec.holders() == Holders::NoPeer {
+            return Ok(false);
         }
+        if !self.0.ipfs.lacks_block(pin.spec.cid).await {
+            return Ok(true);
+        }
+        // The embedded node protects the blocks of its allocations itself.
+        let local = &self.0.local_peer;
+        if self.0.ipfs.has_member_source() || !pin.is_held_by(local) {
+            return Ok(false);
+        }
+        // A peer that is catching up must not let the others hash all of their copies.
+        let members = self.member_watch().borrow().clone();
+        let is_reported = members.members.keys().any(|peer| {
+            peer != local && pin.is_held_by(peer) && reports_usable_copy(self, peer, pin.seq)
+        });
+        Ok(self.ledger().is_damaged(pin.seq) || !is_reported && self.was_whole(pin).await?)
+    }
+
+    /// Only holders that confirm their copies now count. The `silent` ones are not asked again.
+    async fn ask_other_holders(
+        &self,
+        pin: Pin,
+        silent: &Mutex<BTreeSet<PeerId>>,
+    ) -> Option<Endangered> {
+        let local = &self.0.local_peer;
         let members = self.member_watch().borrow().clone();
         let minimum = Tally::new(pin.spec.holders(), members.members.len(), []).minimum();
         // A holder fetches its own copy again.
-        let mut missing = minimum.saturating_sub(pin.is_held_by(local).into()).max(1);
+        let needed = minimum.saturating_sub(pin.is_held_by(local).into()).max(1);
+        let mut missing = needed;
         for peer in members
             .members
             .keys()
@@ -138,6 +180,7 @@ impl Cluster {
                 }
             }
         }
-        missing > 0
+        let is_elsewhere = missing < needed;
+        (missing > 0).then_some(Endangered { pin, is_elsewhere })
     }
 }

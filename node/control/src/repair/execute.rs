@@ -140,7 +140,11 @@ async fn release_replicas(
             Confirmation::Hashed => confirmed.push(peer.clone()),
             Confirmation::Absent => {}
             // The holder is still hashing. It would lose its copy only because it is slower.
-            _ if urgency == Urgency::Surplus && reports_copy(cluster, peer, pin.seq) => return,
+            _ if urgency == Urgency::Surplus
+                && reported_phase(cluster, peer, pin.seq) == Some(PinPhase::Pinned) =>
+            {
+                return;
+            }
             _ => {}
         }
     }
@@ -201,6 +205,9 @@ fn reported_phase(cluster: &Cluster, peer: &PeerId, seq: PinSeq) -> Option<PinPh
     tables.read(|t| Some(t.status(peer, seq, Rev(0))?.0))
 }
 
-pub(super) fn reports_copy(cluster: &Cluster, peer: &PeerId, seq: PinSeq) -> bool {
-    reported_phase(cluster, peer, seq) == Some(PinPhase::Pinned)
+/// Returns whether a peer reports a copy, and it and its IPFS node respond.
+pub(crate) fn reports_usable_copy(cluster: &Cluster, peer: &PeerId, seq: PinSeq) -> bool {
+    cluster.is_reachable(peer)
+        && cluster.monitor().uncounted_store(peer).is_none()
+        && reported_phase(cluster, peer, seq) == Some(PinPhase::Pinned)
 }

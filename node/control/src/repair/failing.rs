@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     Repairer, Round,
-    execute::{CONFIRMATION_AGE_MAX, reports_copy},
+    execute::{CONFIRMATION_AGE_MAX, reports_usable_copy},
 };
 use crate::cluster::{Cluster, ClusterError};
 
@@ -119,11 +119,7 @@ fn fails(cluster: &Cluster, pin: &Pin, peer: &PeerId) -> bool {
 
 /// Returns the pin if a holder confirms its copy.
 async fn with_copy(cluster: &Cluster, pin: Pin) -> Option<Pin> {
-    let has_copy = |peer: &&PeerId| {
-        cluster.is_reachable(peer)
-            && cluster.monitor().uncounted_store(peer).is_none()
-            && reports_copy(cluster, peer, pin.seq)
-    };
+    let has_copy = |peer: &&PeerId| reports_usable_copy(cluster, peer, pin.seq);
     let holder = pin.allocations.iter().find(has_copy)?;
     let response = timeout(
         CONFIRMATION_AGE_MAX,

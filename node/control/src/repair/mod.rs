@@ -44,6 +44,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+pub(crate) use self::execute::reports_usable_copy;
 use self::{
     alerts::Alerts,
     departures::Departures,

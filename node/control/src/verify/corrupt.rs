@@ -12,7 +12,7 @@ use ipfs_cluster_ipfs::{
     IpfsError, IpfsNode,
     integrity::{BlockEvent, BlockState},
 };
-use ipfs_cluster_protocol::{id::Cid, rpc::RpcRequest, time::Timestamp};
+use ipfs_cluster_protocol::{id::Cid, rpc::RpcRequest, state::query, time::Timestamp};
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::{
     sync::mpsc,
@@ -61,8 +61,14 @@ impl Cluster {
     /// Responds to [`RpcRequest::HashBlocks`].
     pub(crate) async fn hash_blocks(&self, cids: Vec<Cid>) {
         for cid in cids.into_iter().take(SEARCHED_BLOCKS_MAX) {
-            let report = report_if_corrupt(&**self.ipfs(), cid);
-            if timeout(CHECK_INTERVAL, report).await.is_err() {
+            let checks = async {
+                report_if_corrupt(&**self.ipfs(), cid).await;
+                let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
+                if let Ok(Some(pin)) = pin.await {
+                    self.report_if_lost_root(&pin).await;
+                }
+            };
+            if timeout(CHECK_INTERVAL, checks).await.is_err() {
                 return;
             }
         }

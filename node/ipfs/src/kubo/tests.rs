@@ -218,7 +218,7 @@ async fn pin_name_is_sent_only_if_supported() {
     for (version, expected) in [("0.44.0", "&name=my%20n"), ("0.18.1", "")] {
         let server = ScriptedServer::new(move |got| match &got.target[8..] {
             "version" => plain(200, &format!(r#"{{"Version":"{version}"}}"#)),
-            t if t.starts_with("pin/ls") => recorded("pin-ls-stream-arg-not-pinned"),
+            t if t.starts_with("block/stat") => plain(200, "{}"),
             _ => recorded("pin-add-progress-local"),
         });
         let kubo = kubo(&server);
@@ -361,13 +361,12 @@ async fn pin_update_is_tried_before_pin_add() {
 
 #[tokio::test]
 async fn updated_pin_gets_new_name() {
-    let server = ScriptedServer::new(|got| match &got.target {
+    let server = with_root(|got| match &got.target {
         t if t.contains("pin/ls") => {
             let line = format!("{{\"Cid\":\"{OTHER}\",\"Name\":\"old\",\"Type\":\"recursive\"}}\n");
             vec![chunked_head(200), chunk(&line), end(None)]
         }
         t if t.contains("pin/update") => recorded("pin-update"),
-        t if t.contains("version") => recorded("version"),
         _ => recorded("pin-add-progress-local"),
     });
     for (name, is_renamed) in [("old", false), ("new", true), ("", true)] {

@@ -191,20 +191,23 @@ impl Cluster {
             .as_ref()
             .map_or(self.0.settings.placeholder_cid, |pin| pin.spec.cid);
         let is_pinned = self.0.ipfs.pin_mode(cid).await?.is_some();
-        let Some(Pin { seq, spec, .. }) = pin else {
-            return Ok(());
-        };
-        if !is_pinned {
-            self.0.tracker.compare().await;
-        } else if self.0.ipfs.lacks_block(cid).await
-            && self.own_phase(seq) == Some(PinPhase::Pinned)
-        {
+        match pin {
+            Some(_) if !is_pinned => self.0.tracker.compare().await,
+            Some(pin) => self.report_if_lost_root(&pin).await,
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Ends the status "pinned" of a copy whose root the IPFS node lacks.
+    pub(crate) async fn report_if_lost_root(&self, Pin { seq, spec, .. }: &Pin) {
+        let is_shown = || self.own_phase(*seq) == Some(PinPhase::Pinned);
+        if is_shown() && self.0.ipfs.lacks_block(spec.cid).await && is_shown() {
             self.ledger()
-                .report_damage(&spec, "the IPFS node lost the root block");
+                .report_damage(spec, "the IPFS node lost the root block");
             self.ledger().add_damaged(&[seq.0].into_iter().collect());
             self.0.verifier.passes.set_suspect();
         }
-        Ok(())
     }
 
     async fn check_writes(&self, interval: Duration) {

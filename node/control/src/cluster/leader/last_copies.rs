@@ -63,6 +63,11 @@ pub(crate) struct LastCopies {
     pub(crate) trash: Option<String>,
 }
 
+/// Returns whether the cluster has received the content of a pin. `had_copy` is its segment of [`PinSet::HadCopy`].
+pub(in crate::cluster) fn had_content(pin: &Pin, had_copy: &RoaringBitmap) -> bool {
+    pin.spec.size > 0 || had_copy.contains(pin.seq.segment_and_offset().1)
+}
+
 impl LastCopies {
     fn add(&mut self, pin: &Pin) {
         self.count += 1;
@@ -247,7 +252,7 @@ impl OpenPins {
                 let offset = pin.seq.segment_and_offset().1;
                 let holders = reported.iter().filter(|(_, pins)| pins.contains(offset));
                 OpenPin {
-                    had_content: pin.spec.size > 0 || had_copy.contains(offset),
+                    had_content: had_content(&pin, &had_copy),
                     pin,
                     holders: holders.map(|(m, _)| (m.number, m.peer.clone())).collect(),
                     has_failed: failed.contains(offset),

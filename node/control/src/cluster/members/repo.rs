@@ -7,7 +7,6 @@ use ipfs_cluster_ipfs::{GcEvent, IpfsError, IpfsStream, RepoStat};
 use ipfs_cluster_protocol::{
     api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
     codec,
-    id::Cid,
     limits::FRAME_BYTES_MAX,
     pin::{PinMode, PinSpec},
     rpc::{RpcRequest, RpcResponse},
@@ -15,7 +14,7 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::{Duration, Instant, sleep};
 
-use crate::cluster::{Cluster, ClusterError, rpc::call_error};
+use crate::cluster::{Cluster, ClusterError, collection::Endangered, rpc::call_error};
 
 /// Maximum encoded size of the blocks that the response of one peer names. The garbage collection
 /// removes further blocks without naming them, so that the response fits into a frame.
@@ -26,24 +25,25 @@ const SPARED_PINS_MAX: usize = 10_000;
 const UNPINS_STALLED_AFTER: Duration = Duration::from_secs(3);
 const UNPINS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Reason why a collection must keep content that the IPFS node has not pinned.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Need {
-    Interrupted,
-    LacksCopies,
-    /// The pin lacks copies, and the one of this peer was whole.
-    Damaged,
+/// Content that the IPFS node has not pinned, and that a collection must keep.
+#[derive(Debug, Clone)]
+struct NeededPin {
+    spec: PinSpec,
+    is_interrupted: bool,
+    /// Whether the content was whole, and no other peer has it. A missing block then prevents the collection.
+    may_be_last_copy: bool,
 }
 
-impl Need {
-    fn refusal(self, cid: Cid, cause: &str) -> ClusterError {
-        let content = match self {
-            Self::Interrupted => format!(
+impl NeededPin {
+    fn refusal(&self, cause: &str) -> ClusterError {
+        let cid = self.spec.cid;
+        let content = match self.is_interrupted {
+            true => format!(
                 "{cid}, whose pin was interrupted; run `trash restore` or `trash empty` with `--reason interrupted`"
             ),
-            Self::LacksCopies | Self::Damaged => format!(
-                "{cid}, which lacks copies elsewhere; try again when `status {cid}` shows all copies as pinned, \
-                 or unpin it if you no longer need it"
+            false => format!(
+                "{cid}, which lacks copies elsewhere; wait until `status` shows its copies as pinned, \
+                 add or restore its content again, or unpin it"
             ),
         };
         ClusterError::invalid(format!(
@@ -89,53 +89,53 @@ impl Cluster {
         }
         // Kubo that does not respond would seem to have all blocks.
         ipfs.version().await?;
-        let mut pins = Vec::new();
-        for spec in self.interrupted_pins().await? {
-            if !ipfs.lacks_block(spec.cid).await {
-                self.check_reachable(&spec, Need::Interrupted).await?;
-                pins.push((spec.cid, spec.mode));
-            }
-        }
-        let mut first = pins.first().map(|(cid, _)| (*cid, Need::Interrupted));
-        let mut endangered = self.endangered_pins().take(SPARED_PINS_MAX + 1);
-        while let Some(pin) = endangered.try_next().await? {
-            let need = match self.ledger().is_damaged(pin.seq) {
-                true => Need::Damaged,
-                false => Need::LacksCopies,
-            };
-            self.check_reachable(&pin.spec, need).await?;
-            pins.push((pin.spec.cid, pin.spec.mode));
-            first.get_or_insert((pin.spec.cid, need));
-        }
-        let Some((cid, need)) = first else {
+        let mut needed = self.needed_pins().await?;
+        let Some(first) = needed.first().cloned() else {
             return Ok(ipfs.repo_gc().await?);
         };
-        if pins.len() > SPARED_PINS_MAX {
-            return Err(need.refusal(
-                cid,
-                &format!("a collection spares at most {SPARED_PINS_MAX} pins"),
-            ));
+        if needed.len() > SPARED_PINS_MAX {
+            let cause = format!("a collection spares at most {SPARED_PINS_MAX} pins");
+            return Err(first.refusal(&cause));
+        }
+        let pins = Vec::from_iter(needed.iter().map(|pin| (pin.spec.cid, pin.spec.mode)));
+        needed.retain(|pin| pin.may_be_last_copy && pin.spec.mode == PinMode::Recursive);
+        for pin in needed {
+            match ipfs.stored_blocks().check_complete(&pin.spec).await {
+                Ok(()) => {}
+                Err(error @ IpfsError::Unreachable(_)) => return Err(error.into()),
+                Err(error) => {
+                    let cause = format!("no link reaches the blocks below a missing one: {error}");
+                    return Err(pin.refusal(&cause));
+                }
+            }
         }
         match ipfs.repo_gc_sparing(&pins).await {
-            Err(IpfsError::Rejected(cause)) => Err(need.refusal(cid, &cause)),
+            Err(IpfsError::Rejected(cause)) => Err(first.refusal(&cause)),
             started => Ok(started?),
         }
     }
 
-    /// Fails if the node may have blocks of a pin that no link reaches. A fetch leaves none, because it starts at the root.
-    async fn check_reachable(&self, spec: &PinSpec, need: Need) -> Result<(), ClusterError> {
-        // A pin that no peer has ever completed would prevent collections for good.
-        if spec.mode == PinMode::Direct || spec.needs_size() && need != Need::Damaged {
-            return Ok(());
+    /// Returns the needed pins, or more than [`SPARED_PINS_MAX`] of them.
+    async fn needed_pins(&self) -> Result<Vec<NeededPin>, ClusterError> {
+        let mut needed = Vec::new();
+        for spec in self.interrupted_pins().await? {
+            if !self.0.ipfs.lacks_block(spec.cid).await {
+                needed.push(NeededPin {
+                    is_interrupted: true,
+                    may_be_last_copy: spec.size > 0,
+                    spec,
+                });
+            }
         }
-        match self.0.ipfs.stored_blocks().check_complete(spec).await {
-            Ok(()) => Ok(()),
-            Err(error @ IpfsError::Unreachable(_)) => Err(error.into()),
-            Err(error) => Err(need.refusal(
-                spec.cid,
-                &format!("no link reaches the blocks below a missing one: {error}"),
-            )),
+        let mut endangered = self.endangered_pins().take(SPARED_PINS_MAX + 1);
+        while let Some(Endangered { pin, is_elsewhere }) = endangered.try_next().await? {
+            needed.push(NeededPin {
+                is_interrupted: false,
+                may_be_last_copy: !is_elsewhere && self.was_whole(&pin).await?,
+                spec: pin.spec,
+            });
         }
+        Ok(needed)
     }
 
     /// Returns the size of the embedded node's store. Kubo would read its whole repository for this.
