@@ -100,7 +100,7 @@ pub enum BlockEvent {
     Replaced(Cid),
     /// A read found a corrupt block. The node keeps it, and does not know its pins.
     KeptCorrupt(Cid),
-    /// A read has waited several seconds for a block, whose copy on another node may be corrupt.
+    /// A read has waited several seconds for a block, or has given up. Its copy on another node may be corrupt or lost.
     #[doc(hidden)]
     Searched(Cid),
 }

@@ -243,6 +243,17 @@ pub(crate) fn collect_around_incomplete_pin() {
     });
 }
 
+/// Removes a pin and one of its blocks. The peer may restore the pin between the two commands.
+async fn remove_pinned_block(kubo: &KuboDaemon, root: &str, block: &str) {
+    wait_until("removal of block", Duration::from_secs(30), || {
+        kubo.command().args(["pin", "rm", root]).output().unwrap();
+        let removal = kubo.command().args(["block", "rm", block]).output();
+        let is_removed = removal.as_ref().is_ok_and(|output| output.status.success());
+        std::future::ready(is_removed.then_some(()).ok_or(format!("{removal:?}")))
+    })
+    .await;
+}
+
 pub(crate) fn collect_after_lost_link() {
     run_test(async {
         for (loses_root, event) in [(false, ""), (true, ""), (true, "restart"), (true, "change")] {
@@ -259,8 +270,7 @@ pub(crate) fn collect_after_lost_link() {
             if event == "restart" {
                 assert_eq!(cluster.peers[0].stop().await, Some(0));
             }
-            kubo.run(&["pin", "rm", root]);
-            kubo.run(&["block", "rm", if loses_root { root } else { &file }]);
+            remove_pinned_block(&kubo, root, if loses_root { root } else { &file }).await;
             if event == "restart" {
                 cluster.restart(0).await;
             } else if event == "change" {
@@ -282,19 +292,32 @@ pub(crate) fn collect_after_lost_link() {
 
 pub(crate) fn back_up_without_root() {
     run_test(async {
-        let kubo = KuboDaemon::offline();
-        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
-        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
-        let (peer, backup) = (&cluster.peers[0], cluster.peers[0].dir.join("backup"));
-        let cid = http::add(peer.rest_port(), "", &random_bytes(400_000)).await;
-        cluster.wait_for_status(0, &cid, "pinned", 1).await;
-        kubo.run(&["pin", "rm", &cid]);
-        kubo.run(&["block", "rm", &cid]);
-        let (code, _, err) = peer.ctl(&["backup", "--content", backup.to_str().unwrap()]);
-        assert!(code == 4 && err.contains("verify CID"), "{err}");
-        cluster
-            .wait_for_status(0, &cid, "unexpectedly_unpinned", 1)
-            .await;
+        for reader in [0, 1] {
+            let kubo = KuboDaemon::offline();
+            let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+            let cluster = Cluster::start(Setup::with_peers(2).with_ipfs_node(0, &address)).await;
+            let holder = &cluster.peers[0];
+            let (file, backup) = (holder.dir.join("file"), holder.dir.join("backup"));
+            std::fs::write(&file, random_bytes(400_000)).unwrap();
+            let cid = kubo.run(&["add", "-Q", file.to_str().unwrap()]);
+            let pin = [
+                "pin",
+                "add",
+                "--wait",
+                "--replication=1",
+                "--allocations",
+                &holder.name,
+                &cid,
+            ];
+            assert_eq!(holder.ctl(&pin).0, 0);
+            remove_pinned_block(&kubo, &cid, &cid).await;
+            let backup = ["backup", "--content", backup.to_str().unwrap()];
+            let (code, _, err) = cluster.peers[reader].ctl(&backup);
+            assert!(code == 4 && err.contains("verify CID"), "{err}");
+            cluster
+                .wait_for_status(0, &cid, "unexpectedly_unpinned", 1)
+                .await;
+        }
     });
 }
 

@@ -124,7 +124,7 @@ impl Cluster {
         Ok(false)
     }
 
-    /// Returns whether this or another peer once had all blocks of a pin.
+    /// Returns whether this or another peer may once have had all blocks of a pin.
     pub(super) async fn was_whole(&self, pin: &Pin) -> Result<bool, ClusterError> {
         let segment = pin.seq.segment_and_offset().0;
         let had_copy = self.read_state(move |state| state.set_segment(PinSet::HadCopy, segment));
@@ -141,7 +141,10 @@ impl Cluster {
         }
         // The embedded node protects the blocks of its allocations itself.
         let local = &self.0.local_peer;
-        if self.0.ipfs.has_member_source() || !pin.is_held_by(local) {
+        if self.0.ipfs.has_member_source()
+            || !pin.is_held_by(local)
+            || pin.spec.mode == PinMode::Direct
+        {
             return Ok(false);
         }
         // A peer that is catching up must not let the others hash all of their copies.

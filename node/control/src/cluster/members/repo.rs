@@ -30,7 +30,7 @@ const UNPINS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 struct NeededPin {
     spec: PinSpec,
     is_interrupted: bool,
-    /// Whether the content was whole, and no other peer has it. A missing block then prevents the collection.
+    /// Whether the cluster had the content, and no other peer has confirmed it. A missing block then prevents the collection.
     may_be_last_copy: bool,
 }
 
@@ -42,8 +42,8 @@ impl NeededPin {
                 "{cid}, whose pin was interrupted; run `trash restore` or `trash empty` with `--reason interrupted`"
             ),
             false => format!(
-                "{cid}, which lacks copies elsewhere; wait until `status` shows its copies as pinned, \
-                 add or restore its content again, or unpin it"
+                "{cid}, which lacks confirmed copies elsewhere; try again when its other holders run and have hashed \
+                 their copies, or else add or restore its content again, or unpin it"
             ),
         };
         ClusterError::invalid(format!(
@@ -104,7 +104,8 @@ impl Cluster {
                 Ok(()) => {}
                 Err(error @ IpfsError::Unreachable(_)) => return Err(error.into()),
                 Err(error) => {
-                    let cause = format!("no link reaches the blocks below a missing one: {error}");
+                    let cause =
+                        format!("no link reaches the blocks below an unreadable one: {error}");
                     return Err(pin.refusal(&cause));
                 }
             }
@@ -122,6 +123,7 @@ impl Cluster {
             if !self.0.ipfs.lacks_block(spec.cid).await {
                 needed.push(NeededPin {
                     is_interrupted: true,
+                    // Such a pin has no holders, and no record of a copy; see `had_content`.
                     may_be_last_copy: spec.size > 0,
                     spec,
                 });

@@ -340,7 +340,8 @@ impl Session {
         if let Ok(received) = timeout(SEARCH_DELAY, &mut response).await {
             return received.map_err(|_| closed());
         }
-        self.check_sources(cid, false)?;
+        let report = || self.bitswap.store.damage().report_search(*cid);
+        self.check_sources(cid, false).inspect_err(|_| report())?;
         let mut is_unreported = matches!(self.kind, SessionKind::Read | SessionKind::Members);
         loop {
             if let Ok(received) = timeout(RETRY_INTERVAL, &mut response).await {
@@ -354,7 +355,7 @@ impl Session {
                 continue;
             }
             if std::mem::take(&mut is_unreported) {
-                self.bitswap.store.damage().report_search(*cid);
+                report();
             }
             self.check_sources(cid, true)?;
             let mut state = self.bitswap.state.lock();
