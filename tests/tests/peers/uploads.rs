@@ -277,8 +277,15 @@ pub(crate) fn collect_after_lost_link() {
                 let change = ["pin", "set", "--metadata", "a=b", root];
                 assert_eq!(cluster.peers[0].ctl(&change).0, 0);
             }
-            let (code, out, err) = cluster.peers[0].ctl(&["ipfs", "gc"]);
-            let text = out + &err;
+            let (code, text) = wait_until("ready peer", Duration::from_secs(30), || {
+                let (code, out, err) = cluster.peers[0].ctl(&["ipfs", "gc"]);
+                let text = out + &err;
+                std::future::ready(match text.contains("is not ready") {
+                    true => Err(text),
+                    false => Ok((code, text)),
+                })
+            })
+            .await;
             assert!(
                 code != 0 && text.contains(root) && text.contains("no link reaches"),
                 "{text}"
