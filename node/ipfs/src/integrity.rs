@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeSet, VecDeque},
     fmt,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -102,7 +102,31 @@ pub enum BlockEvent {
     KeptCorrupt(Cid),
     /// A read has waited several seconds for a block, or has given up. Its copy on another node may be corrupt or lost.
     #[doc(hidden)]
-    Searched(Cid),
+    Searched {
+        cid: Cid,
+        /// First block of the read, or else the block itself.
+        root: Cid,
+    },
+}
+
+/// Root for [`BlockEvent::Searched`]: the first block of a read, unless its blocks are unrelated.
+#[derive(Debug, Default)]
+pub(crate) struct ReadRoot(OnceLock<Option<Cid>>);
+
+impl ReadRoot {
+    pub(crate) fn unrelated() -> Self {
+        Self(None.into())
+    }
+
+    /// Takes effect only before the first block.
+    pub(crate) fn set_unrelated(&self) {
+        let _ = self.0.set(None);
+    }
+
+    /// Records a requested block, and returns its root.
+    pub(crate) fn of(&self, cid: Cid) -> Cid {
+        self.0.get_or_init(|| Some(cid)).unwrap_or(cid)
+    }
 }
 
 /// Blocks on the disk of a node. Denylists do not apply to reads.

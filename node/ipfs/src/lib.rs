@@ -650,6 +650,10 @@ pub trait BlockSource: Send + Sync + fmt::Debug {
         Ok(())
     }
 
+    /// Declares before the first request that the blocks belong to different DAGs.
+    #[doc(hidden)]
+    fn set_unrelated(&self) {}
+
     /// Resolves a path to a CID.
     async fn resolve(&self, path: &str) -> Result<Cid, IpfsError> {
         read::resolve(self, path).await

@@ -110,7 +110,7 @@ impl Sample {
             RpcRequest::HasUpdated(PinSeq(self.number), self.cid()),
             RpcRequest::HasDag(self.cid(), crate::pin::PinMode::Direct, true),
             RpcRequest::ReplaceHolders(PinSeq(self.number)),
-            RpcRequest::HashBlocks(vec![self.cid()]),
+            RpcRequest::HashBlocks(vec![(self.cid(), self.cid())]),
             RpcRequest::Notices(Box::new(Notices {
                 from: self.peer(),
                 urls: (self.text.clone(), String::new()),

@@ -25,31 +25,6 @@ fn copy(from: &Path, to: &Path) {
     );
 }
 
-fn signal(peer: &Peer, name: &str) {
-    assert!(
-        Command::new("kill")
-            .args([name, &peer.pid().to_string()])
-            .status()
-            .unwrap()
-            .success()
-    );
-}
-
-/// Stops a peer. On a busy machine, its threads can still store an entry after `kill` has returned.
-async fn freeze(peer: &Peer) {
-    signal(peer, "-STOP");
-    let is_stopped = |task: fs::DirEntry| {
-        let status = fs::read_to_string(task.path().join("status"));
-        status.is_ok_and(|status| status.contains("State:\tT"))
-    };
-    wait_until("stopped threads", Duration::from_secs(30), || async {
-        let tasks = fs::read_dir(format!("/proc/{}/task", peer.pid()));
-        let has_stopped = tasks.into_iter().flatten().flatten().all(is_stopped);
-        has_stopped.then_some(()).ok_or("a thread runs")
-    })
-    .await;
-}
-
 async fn until_writable(peer: &Peer) {
     wait_until("writes", Duration::from_secs(60), || async {
         http::ok(peer.request("GET", "/health/ready?for=write").await)
@@ -244,7 +219,7 @@ fn replaced_entry_goes_to_trash() {
         )
         .await;
         for peer in others {
-            freeze(&cluster.peers[peer]).await;
+            cluster.peers[peer].freeze().await;
         }
         let path = format!("/pins/{cid}?name=last");
         assert!(http::ok(cluster.peers[leader].request("POST", &path).await).is_err());
@@ -306,9 +281,9 @@ fn check_fails_as_soon_as_peer_freezes() {
         cluster.peers[0]
             .wait_for_ctl(&["overview"], "Status: OK")
             .await;
-        signal(&cluster.peers[2], "-STOP");
+        cluster.peers[2].signal("-STOP");
         let (code, text, _) = cluster.peers[0].ctl(&["overview", "--check"]);
-        signal(&cluster.peers[2], "-CONT");
+        cluster.peers[2].signal("-CONT");
         assert!(code == 4 && text.contains("does not respond"), "{text}");
         cluster.peers[0]
             .wait_for_ctl(&["overview"], "Status: OK")
@@ -358,7 +333,7 @@ fn clone_stops_when_frozen_original_continues() {
         let mut cluster = Cluster::start(Setup::with_peers(3).without_relays()).await;
         let snapshot = take_snapshot(&mut cluster, 2).await;
         cluster.wait_until_connected().await;
-        signal(&cluster.peers[2], "-STOP");
+        cluster.peers[2].signal("-STOP");
         let mut clone = Peer::existing("clone", snapshot.path(), loopback_env("clone"));
         let earlier = clone.log().len();
         clone.spawn(&[]);
@@ -372,7 +347,7 @@ fn clone_stops_when_frozen_original_continues() {
         clone.wait_ready().await;
         until_writable(&clone).await;
         let (cid, content) = add_on(&clone, &crate::id(&cluster, 2)).await;
-        signal(&cluster.peers[2], "-CONT");
+        cluster.peers[2].signal("-CONT");
         assert_eq!(clone.wait_for_exit().await, Some(1));
         assert!(clone.log_tail().contains("keep the old directory"));
         until_problem(&cluster.peers[2], "fenced").await;

@@ -41,6 +41,14 @@ impl KuboDaemon {
         Self::start(|config| config["Routing"]["Type"] = json!("none"))
     }
 
+    /// Starts a node to which the nodes of other peers cannot connect either.
+    pub(crate) fn isolated() -> Self {
+        Self::start(|config| {
+            config["Routing"]["Type"] = json!("none");
+            config["Addresses"]["Swarm"] = json!([]);
+        })
+    }
+
     /// Starts a node without connections that hashes each block it reads.
     pub(crate) fn hashing() -> Self {
         Self::start(|config| {

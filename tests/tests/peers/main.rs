@@ -23,6 +23,7 @@ mod kubo;
 mod kubo_cli;
 mod kubo_unixfs;
 mod libkubo;
+mod lost_blocks;
 mod names;
 mod namespaces;
 mod nat;
@@ -233,12 +234,32 @@ const TESTS: &[(&str, &str, fn())] = &[
     (
         "collection_of_kubo_keeps_the_blocks_below_a_lost_one",
         KUBO,
-        uploads::collect_after_lost_link,
+        lost_blocks::collect_after_lost_link,
     ),
     (
         "backup_reveals_a_root_that_kubo_has_lost",
         KUBO,
-        uploads::back_up_without_root,
+        lost_blocks::back_up_without_root,
+    ),
+    (
+        "read_or_backup_reveals_a_leaf_that_kubo_has_lost",
+        KUBO,
+        lost_blocks::read_without_leaf,
+    ),
+    (
+        "collection_of_kubo_keeps_a_lost_copy_next_to_a_damaged_one",
+        KUBO,
+        lost_blocks::collect_next_to_damaged_copy,
+    ),
+    (
+        "collection_of_kubo_keeps_a_released_copy_while_its_holder_is_lost",
+        KUBO,
+        lost_blocks::collect_on_former_holder,
+    ),
+    (
+        "collection_of_kubo_keeps_an_interrupted_pin_whose_root_is_lost",
+        KUBO,
+        lost_blocks::collect_with_interrupted_pin,
     ),
     (
         "huge_block_of_kubo_is_hashed_by_the_peer",
@@ -278,7 +299,7 @@ const TESTS: &[(&str, &str, fn())] = &[
     (
         "collection_keeps_the_only_copy_whose_pin_kubo_has_lost",
         KUBO,
-        uploads::collect_after_lost_pin,
+        lost_blocks::collect_after_lost_pin,
     ),
     (
         "collection_of_kubo_keeps_whole_content_of_a_failed_pin",

@@ -10,10 +10,10 @@ mod tests;
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_ctl::files::{
     archive_writer::Written,
     export::{BACKUPS, Backup, Export, ExportError, Finished, IncompletePins, Settings},
@@ -24,6 +24,7 @@ use ipfs_cluster_protocol::{
     units::{format_count, format_size, format_span, parse_size},
 };
 use serde::Serialize;
+use tokio::time::timeout;
 
 pub(super) use self::check::scan_content;
 use super::{CommandContext, parse_link, selection::ConditionFlags, status::progress_bar};
@@ -35,6 +36,9 @@ use crate::{
 /// Minimum size limit of an archive in bytes. Each block must fit.
 const ARCHIVE_BYTES_MIN: u64 = 3_000_000;
 const ARCHIVE_BYTES: u64 = 256_000_000;
+const CONCURRENT_RECOVERIES: usize = 8;
+/// Time for the recovery of all incomplete pins. A holder that finds damage also verifies its other copies.
+const RECOVERIES_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) const NOTES: &str = "\
 To continue after an interruption, repeat the command. The exit code is 4 if content is missing.";
@@ -204,6 +208,7 @@ impl CommandContext {
         let run = run?;
         remind_of_keys(&run.backup);
         note_losses(&run, args.repair);
+        self.recover_incomplete(&run.incomplete).await;
         Ok(ExportReport {
             directory: dir.to_owned(),
             index: run.manifest.index,
@@ -216,6 +221,15 @@ impl CommandContext {
             incomplete: run.incomplete,
             elapsed: format_span(started_at.elapsed()),
         })
+    }
+
+    /// Lets the holders hash these pins, which may still have the status `pinned`. The backup does not depend on the result.
+    async fn recover_incomplete(&self, pins: &IncompletePins) {
+        let requests = stream::iter(pins.first_cids())
+            .for_each_concurrent(CONCURRENT_RECOVERIES, async |cid| {
+                drop(self.client.recover(cid, false).await)
+            });
+        let _ = timeout(RECOVERIES_TIMEOUT, requests).await;
     }
 
     /// Returns the text of the selection, and the selected pins.

@@ -91,6 +91,11 @@ impl IncompletePins {
             self.listed.push(IncompletePin { cid, name, error });
         }
     }
+
+    /// Returns the CIDs of the first pins.
+    pub fn first_cids(&self) -> impl Iterator<Item = Cid> {
+        self.listed.iter().map(|pin| pin.cid)
+    }
 }
 
 /// Options of a run.

@@ -90,12 +90,18 @@ impl Cluster {
                 let shared = shared.clone();
                 async move {
                     let (cluster, listed, silent) = &*shared;
-                    if cluster.is_pinned(&pin, listed.as_ref()).await?
-                        || !cluster.may_have_blocks(&pin).await?
-                    {
+                    if cluster.is_pinned(&pin, listed.as_ref()).await? {
                         return Ok(None);
                     }
-                    Ok(cluster.ask_other_holders(pin, silent).await)
+                    let (seq, is_held) = (pin.seq, pin.is_held_by(&cluster.0.local_peer));
+                    let found = match cluster.may_have_blocks(&pin).await? {
+                        true => cluster.ask_other_holders(pin, silent).await,
+                        false => None,
+                    };
+                    if found.is_none() && !is_held {
+                        cluster.ledger().pinned_once.remove(seq);
+                    }
+                    Ok(found)
                 }
             })
         };
@@ -126,9 +132,10 @@ impl Cluster {
 
     /// Returns whether this or another peer may once have had all blocks of a pin.
     pub(super) async fn was_whole(&self, pin: &Pin) -> Result<bool, ClusterError> {
-        let segment = pin.seq.segment_and_offset().0;
+        let (segment, offset) = pin.seq.segment_and_offset();
         let had_copy = self.read_state(move |state| state.set_segment(PinSet::HadCopy, segment));
-        Ok(self.ledger().is_damaged(pin.seq) || had_content(pin, &had_copy.await?))
+        let had_copy = had_copy.await?.contains(offset);
+        Ok(self.ledger().is_damaged(pin.seq) || had_content(&pin.spec, had_copy))
     }
 
     /// Returns whether the node has the root of a pin, or may have lost only that block.
@@ -140,19 +147,22 @@ impl Cluster {
             return Ok(true);
         }
         // The embedded node protects the blocks of its allocations itself.
-        let local = &self.0.local_peer;
-        if self.0.ipfs.has_member_source()
-            || !pin.is_held_by(local)
-            || pin.spec.mode == PinMode::Direct
-        {
+        if self.0.ipfs.has_member_source() || pin.spec.mode == PinMode::Direct {
             return Ok(false);
         }
-        // A peer that is catching up must not let the others hash all of their copies.
-        let members = self.member_watch().borrow().clone();
-        let is_reported = members.members.keys().any(|peer| {
-            peer != local && pin.is_held_by(peer) && reports_usable_copy(self, peer, pin.seq)
-        });
-        Ok(self.ledger().is_damaged(pin.seq) || !is_reported && self.was_whole(pin).await?)
+        let local = &self.0.local_peer;
+        let is_held = pin.is_held_by(local);
+        let was_here =
+            self.ledger().pinned_once.contains(pin.seq) || self.ledger().is_damaged(pin.seq);
+        // A peer that is catching up or has released its copies must not let the others hash all of theirs.
+        let is_reported = || {
+            let members = self.member_watch().borrow().clone();
+            members.members.keys().any(|peer| {
+                peer != local && pin.is_held_by(peer) && reports_usable_copy(self, peer, pin.seq)
+            })
+        };
+        let is_lost = is_held && was_here;
+        Ok((is_lost || (is_held || was_here) && !is_reported()) && self.was_whole(pin).await?)
     }
 
     /// Only holders that confirm their copies now count. The `silent` ones are not asked again.

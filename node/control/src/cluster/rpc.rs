@@ -127,8 +127,8 @@ impl Cluster {
                 self.events().record_damage(&peer, events, wall_clock());
                 RpcResponse::Bool(true)
             }
-            RpcRequest::HashBlocks(cids) => {
-                self.hash_blocks(cids).await;
+            RpcRequest::HashBlocks(blocks) => {
+                self.hash_blocks(blocks).await;
                 RpcResponse::Bool(true)
             }
             RpcRequest::HandOverTrash(rev, members) => self.0.handover.respond(rev, members).await,

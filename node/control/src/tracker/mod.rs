@@ -303,6 +303,10 @@ pub async fn run(parts: TrackerParts, inbox: Inbox, env: Env, stop: Cancellation
     let path = parts.owned_pins_file.clone();
     match OwnedPins::open(&env, path.clone(), parts.cluster).await {
         Ok(owned_pins) => {
+            // The saved set lacks the last seconds before a crash, and the pins of older releases.
+            if !parts.ipfs.has_member_source() {
+                inbox.ledger.pinned_once.extend(&owned_pins.all());
+            }
             let context = JobContext {
                 trees: trees::TreeTurns::default(),
                 workers: Workers::new(parts.config.concurrent_pins),

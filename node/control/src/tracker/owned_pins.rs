@@ -89,6 +89,10 @@ impl OwnedPins {
         self.0.entries.lock().pins.contains(seq.0)
     }
 
+    pub(super) fn all(&self) -> RoaringTreemap {
+        self.0.entries.lock().pins.clone()
+    }
+
     /// Adds a pin durably. Concurrent calls share a sync. After an error, the set does not contain
     /// the pin.
     pub(super) async fn insert(&self, seq: PinSeq) -> io::Result<()> {

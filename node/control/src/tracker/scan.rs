@@ -236,6 +236,8 @@ pub(super) struct DesiredPin {
     pub(super) unmeasured: Option<Vec<String>>,
     /// Whether an update has taken the place of the operator, or only trees keep the pin. Its successor relies on the copy.
     pub(super) is_replaced: bool,
+    /// Whether the cluster no longer has the pin.
+    pub(super) is_removed: bool,
 }
 
 fn is_root_of_tree(
@@ -276,6 +278,10 @@ pub(super) fn desired_pins(
             seq,
             is_replaced: has_updates && is_replaced(state, seq)?
                 || is_root_of_tree(state, seq, &desired)?,
+            is_removed: matches!(desired, Desired::Unpin { .. })
+                && query::stored(state, seq)?
+                    .and_then(|pin| pin.live())
+                    .is_none(),
             desired,
             unmeasured,
         })

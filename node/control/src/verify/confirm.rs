@@ -1,4 +1,4 @@
-//! Hashes single copies, before the leader releases another copy and for `recover CID`.
+//! Hashes single copies: before the leader releases another copy, for `recover CID`, and if a block is missing.
 //!
 //! A large copy takes longer than its callers wait. The check continues in the background, and
 //! records its result in the ledger.
@@ -30,6 +30,8 @@ use crate::{
 
 /// Maximum number of concurrent checks.
 const CHECKS_MAX: usize = 32;
+/// Clients leave some checks to the repair.
+const CLIENT_CHECKS_MAX: usize = CHECKS_MAX * 3 / 4;
 /// Time after the start of a check for which its callers wait. The leader waits longer.
 const RESULT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of the search for blocks that were lost after the hash.
@@ -183,6 +185,15 @@ impl Cluster {
         Ok(self.tracker().recover(cid).await)
     }
 
+    /// Starts to hash a copy with the status "pinned" if the IPFS node lacks a block that may belong to it.
+    pub(crate) async fn check_copy_without(&self, pin: Pin, block: Cid) {
+        let is_shown = || self.own_phase(pin.seq) == Some(PinPhase::Pinned);
+        if is_shown() && self.ipfs().lacks_block(block).await && is_shown() {
+            self.ledger().forget_hash(pin.seq);
+            self.start_check(pin, CLIENT_CHECKS_MAX);
+        }
+    }
+
     /// Returns the phase of a pin on this peer.
     pub(crate) fn own_phase(&self, seq: PinSeq) -> Option<PinPhase> {
         let tables = self.status_tables();
@@ -203,8 +214,7 @@ impl Cluster {
     /// Hashes a copy, or joins its running check. Returns `None` if no read that started after `since`
     /// ends in time.
     async fn check_copy(&self, pin: Pin, since: Option<Instant>) -> Option<Found> {
-        // Clients leave some checks to the repair.
-        let checks_max = since.map_or(CHECKS_MAX, |_| CHECKS_MAX * 3 / 4);
+        let checks_max = since.map_or(CHECKS_MAX, |_| CLIENT_CHECKS_MAX);
         let (started_at, mut result) = self.start_check(pin, checks_max)?;
         let ended = timeout_at(
             started_at + RESULT_TIMEOUT,
@@ -257,6 +267,9 @@ impl Cluster {
         })?;
         if report.lost == 0 {
             ledger.set_hashed(pin.seq, started_at.elapsed());
+        } else if !hashing.is_known {
+            // Other pins may have the same blocks.
+            self.verifier().passes.set_suspect();
         }
         Ok(report.damage)
     }

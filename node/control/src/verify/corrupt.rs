@@ -49,23 +49,23 @@ pub(super) async fn report_if_corrupt(node: &dyn IpfsNode, cid: Cid) {
 }
 
 /// Lets the members hash the blocks that reads are waiting for. Kubo does not tell that it sends wrong bytes, or none.
-pub(super) async fn ask_members(cluster: &Cluster, mut searched: mpsc::Receiver<Cid>) {
-    let mut cids = Vec::new();
-    while searched.recv_many(&mut cids, SEARCHED_BLOCKS_MAX).await > 0 {
-        send_to_members(cluster, RpcRequest::HashBlocks(std::mem::take(&mut cids))).await;
+pub(super) async fn ask_members(cluster: &Cluster, mut searched: mpsc::Receiver<(Cid, Cid)>) {
+    let mut blocks = Vec::new();
+    while searched.recv_many(&mut blocks, SEARCHED_BLOCKS_MAX).await > 0 {
+        send_to_members(cluster, RpcRequest::HashBlocks(std::mem::take(&mut blocks))).await;
         sleep(CHECK_INTERVAL).await;
     }
 }
 
 impl Cluster {
     /// Responds to [`RpcRequest::HashBlocks`].
-    pub(crate) async fn hash_blocks(&self, cids: Vec<Cid>) {
-        for cid in cids.into_iter().take(SEARCHED_BLOCKS_MAX) {
+    pub(crate) async fn hash_blocks(&self, blocks: Vec<(Cid, Cid)>) {
+        for (cid, root) in blocks.into_iter().take(SEARCHED_BLOCKS_MAX) {
             let checks = async {
                 report_if_corrupt(&**self.ipfs(), cid).await;
-                let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
-                if let Ok(Some(pin)) = pin.await {
-                    self.report_if_lost_root(&pin).await;
+                let pins = self.read_state(move |state| query::pins_by_cid(state, &[cid, root]));
+                for pin in pins.await.unwrap_or_default().into_iter().flatten() {
+                    self.check_copy_without(pin, cid).await;
                 }
             };
             if timeout(CHECK_INTERVAL, checks).await.is_err() {

@@ -67,7 +67,7 @@ impl EventQueue {
 }
 
 /// Reports the corrupt blocks that any reader of the IPFS node finds. Never returns.
-pub(super) async fn follow_blocks(cluster: &Cluster, searches: mpsc::Sender<Cid>) {
+pub(super) async fn follow_blocks(cluster: &Cluster, searches: mpsc::Sender<(Cid, Cid)>) {
     let mut blocks = cluster.ipfs().stored_blocks().events();
     loop {
         let (is_repaired, detail) = match blocks.recv().await {
@@ -76,9 +76,9 @@ pub(super) async fn follow_blocks(cluster: &Cluster, searches: mpsc::Sender<Cid>
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::Replaced(cid)) => (true, format!("block {cid} is replaced")),
-            Ok(BlockEvent::Searched(cid)) => {
+            Ok(BlockEvent::Searched { cid, root }) => {
                 // If the queue is full, a later read reports the block again.
-                let _ = searches.try_send(cid);
+                let _ = searches.try_send((cid, root));
                 continue;
             }
             Ok(_) | Err(RecvError::Lagged(_)) => continue,

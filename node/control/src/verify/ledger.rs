@@ -23,7 +23,9 @@ use parking_lot::Mutex;
 use roaring::RoaringTreemap;
 use tokio::{sync::Notify, time::Instant};
 
-use super::{corrupt::report_if_corrupt, events::EventQueue, suspects::Suspects};
+use super::{
+    corrupt::report_if_corrupt, events::EventQueue, pinned_once::PinnedOnce, suspects::Suspects,
+};
 
 /// Time for which a hashed copy permits the release of other copies.
 const HASH_AGE_MAX: Duration = Duration::from_secs(3600);
@@ -44,6 +46,7 @@ pub(crate) struct CopyLedger {
     damage_added: Notify,
     pub(super) events: EventQueue,
     pub(crate) suspects: Suspects,
+    pub(crate) pinned_once: PinnedOnce,
     /// Number of bytes that were hashed since the start.
     pub(crate) hashed_bytes: AtomicU64,
     /// Number of blocks that walks through copies have replaced since the start.

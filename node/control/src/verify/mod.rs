@@ -15,6 +15,7 @@ mod events;
 mod ledger;
 mod pass;
 mod passes;
+mod pinned_once;
 mod repairs;
 mod selection;
 mod suspects;

@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures::{
     FutureExt, StreamExt,
     future::{AbortHandle, abortable},
@@ -106,6 +107,8 @@ pub(super) struct Saved {
     repairs: Repairs,
     #[serde(default)]
     suspects: SavedSuspects,
+    #[serde(default)]
+    pinned_once: Bytes,
 }
 
 #[derive(Debug)]
@@ -206,6 +209,7 @@ impl Passes {
         let damaged = saved.damaged.into_iter().collect();
         cluster.ledger().add_damaged(&damaged);
         cluster.ledger().suspects.load(saved.suspects, wall_clock());
+        cluster.ledger().pinned_once.load(&saved.pinned_once);
         saved.times.is_suspect |= *cluster.ipfs().damage_reports().borrow() > 0;
         saved.times.first_start.get_or_insert_with(wall_clock);
         let entries = saved.passes.into_iter().map(|record| {
@@ -413,6 +417,7 @@ pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<
                 passes: state.entries.iter().map(|e| e.pass.snapshot()).collect(),
                 damaged: cluster.ledger().damaged(SAVED_DAMAGED_MAX),
                 suspects: saved_suspects,
+                pinned_once: cluster.ledger().pinned_once.snapshot(),
             });
             if let Ok(saved) = saved {
                 file.save(saved).await;

@@ -3,7 +3,8 @@
 //! `pin/add` removes an existing pin of its CID as soon as Kubo has the root block. Until Kubo notices the closed connection,
 //! an abandoned request can therefore remove the pin that another one has made. To keep that time short, another command
 //! searches for the root, and a dropped request stays open until Kubo begins to respond or the timeout of pins ends.
-//! `diag/cmds` then shows when Kubo has canceled it.
+//! `diag/cmds` then shows when Kubo has canceled it. A closed connection ends with a reset, so that the system does not
+//! deliver its request after an outage of the network.
 //!
 //! **Invariant:** `pin`, `unpin` and `pin_mode` of a CID wait until Kubo no longer lists a request that it has received.
 //! If the connection has failed before a response, or Kubo refuses the list, they wait until [`GRACE`] after a later response.

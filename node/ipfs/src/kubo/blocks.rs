@@ -114,13 +114,21 @@ impl Upload for Kubo {
 #[async_trait]
 impl BlockSource for Kubo {
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
+        let root = self.read_root.of(*cid);
         let mut fetch = pin!(self.fetch_block(cid));
-        let fetched = match timeout(SEARCH_REPORT_DELAY, &mut fetch).await {
+        let early = timeout(SEARCH_REPORT_DELAY, &mut fetch).await;
+        let is_missing = |error| state_in_error(error) == Some(BlockState::Missing);
+        if early
+            .as_ref()
+            .map_or(true, |read| read.as_ref().is_err_and(is_missing))
+        {
+            let _ = self
+                .block_events
+                .send(BlockEvent::Searched { cid: *cid, root });
+        }
+        let fetched = match early {
             Ok(fetched) => fetched,
-            Err(_) => {
-                let _ = self.block_events.send(BlockEvent::Searched(*cid));
-                fetch.await
-            }
+            Err(_) => fetch.await,
         };
         fetched?.ok_or_else(|| {
             // Fails without readers.
@@ -131,6 +139,10 @@ impl BlockSource for Kubo {
 
     fn check_path(&self, path: &ContentPath) -> Result<(), IpfsError> {
         self.denylist.check(&Subject::of_path(path))
+    }
+
+    fn set_unrelated(&self) {
+        self.read_root.set_unrelated();
     }
 
     /// Resolves a path, which can have the IPNS names and the further codecs of the node.

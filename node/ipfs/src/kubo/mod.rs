@@ -45,7 +45,7 @@ use super::{
     BlockSource, GcEvent, IpfsError, IpfsNode, IpfsStream, NodeInfo, NodePinRequest, PinProgress,
     RepoStat, Upload,
     denylist::Denylist,
-    integrity::{BlockEvent, BlockState, QUEUED_EVENTS_MAX, StoredBlocks},
+    integrity::{BlockEvent, BlockState, QUEUED_EVENTS_MAX, ReadRoot, StoredBlocks},
     read,
 };
 
@@ -89,6 +89,8 @@ pub struct Kubo {
     single_block_puts: Arc<AtomicBool>,
     /// Whether a read fails at a missing block instead of fetching it.
     reads_offline: bool,
+    /// Each source of blocks is a clone with its own root.
+    read_root: Arc<ReadRoot>,
     /// Held while the node searches its repository for corrupt blocks.
     discarding: Arc<tokio::sync::Mutex<()>>,
     /// Start of the latest garbage collection, until Kubo responds to it.
@@ -156,7 +158,12 @@ impl Kubo {
     /// Creates a client for the RPC at an address. The first request opens the connection.
     #[must_use]
     pub fn new(addr: Addr, env: &Env, timeouts: KuboTimeouts) -> Self {
-        Self::with_client(HttpClient::new(env.connect.clone(), addr), timeouts)
+        // A request that arrives late can remove a pin; see `abandoned`.
+        let connect = env
+            .connect
+            .resetting()
+            .unwrap_or_else(|| env.connect.clone());
+        Self::with_client(HttpClient::new(connect, addr), timeouts)
     }
 
     /// Like [`Self::new`], with existing connections.
@@ -169,6 +176,7 @@ impl Kubo {
             pin_names_supported: Arc::default(),
             single_block_puts: Arc::default(),
             reads_offline: false,
+            read_root: Arc::new(ReadRoot::unrelated()),
             discarding: Arc::default(),
             gc_started_at: Arc::default(),
             lacks_spared: Arc::default(),
@@ -344,7 +352,10 @@ impl IpfsNode for Kubo {
     }
 
     fn block_source(&self) -> Arc<dyn BlockSource> {
-        Arc::new(self.clone())
+        Arc::new(Self {
+            read_root: Arc::default(),
+            ..self.clone()
+        })
     }
 
     fn stored_blocks(&self) -> Arc<dyn StoredBlocks> {

@@ -372,6 +372,13 @@ pub trait Connect: Send + Sync {
     /// Resolves the host name and connects.
     fn connect(&self, addr: Addr) -> BoxFuture<'static, io::Result<ByteStream>>;
 
+    /// Returns a variant whose connections end with a reset, also at the death of the process. The system otherwise keeps
+    /// sending their last bytes for minutes. The default implementation has no such variant.
+    #[doc(hidden)]
+    fn resetting(&self) -> Option<Arc<dyn Connect>> {
+        None
+    }
+
     /// Returns the IP addresses of a host name. The default implementation supports only IP
     /// addresses.
     fn resolve(&self, host: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {

@@ -8,7 +8,7 @@ use futures::{FutureExt, StreamExt, future::ready, stream};
 use http::HeaderMap;
 use http_body_util::BodyExt;
 use ipfs_cluster_ipfs::{
-    BlockSource, IpfsError, IpfsStream,
+    BlockSource, IpfsError, IpfsNode, IpfsStream,
     denylist::Denylist,
     kubo::{CORRUPT_IN_KUBO, Kubo},
 };
@@ -37,7 +37,7 @@ pub(crate) struct RepeatedRead {
 /// Blocks of Kubo, and the first error after which its own response cannot count.
 #[derive(Debug)]
 struct WatchedBlocks {
-    kubo: Kubo,
+    kubo: Arc<dyn BlockSource>,
     fault: OnceLock<IpfsError>,
     requests: Semaphore,
 }
@@ -124,7 +124,7 @@ impl RepeatedRead {
     /// respond. Ends early at content that only Kubo can read.
     pub(crate) fn hashed_lengths(self, kubo: Kubo) -> IpfsStream<usize> {
         let blocks = Arc::new(WatchedBlocks {
-            kubo: kubo.with_offline_reads(self.is_offline),
+            kubo: kubo.with_offline_reads(self.is_offline).block_source(),
             fault: OnceLock::new(),
             requests: Semaphore::new(Self::REQUESTS_MAX),
         });

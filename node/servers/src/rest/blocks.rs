@@ -67,6 +67,7 @@ pub(super) async fn read(mut request: ApiRequest) -> Result<Response, ApiError> 
         source: request.cluster.ipfs().member_source(),
         progress: Mutex::new((Instant::now(), FIRST_TIMEOUT)),
     });
+    reads.source.set_unrelated();
     let blocks = stream::iter(cids).map(move |cid| reads.clone().read(cid));
     let frames = blocks.buffered(CONCURRENT_READS).map(encode_frame);
     let frames = frames.flat_map(stream::iter).map(Ok);

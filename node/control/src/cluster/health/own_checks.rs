@@ -193,21 +193,10 @@ impl Cluster {
         let is_pinned = self.0.ipfs.pin_mode(cid).await?.is_some();
         match pin {
             Some(_) if !is_pinned => self.0.tracker.compare().await,
-            Some(pin) => self.report_if_lost_root(&pin).await,
+            Some(pin) => self.check_copy_without(pin, cid).await,
             None => {}
         }
         Ok(())
-    }
-
-    /// Ends the status "pinned" of a copy whose root the IPFS node lacks.
-    pub(crate) async fn report_if_lost_root(&self, Pin { seq, spec, .. }: &Pin) {
-        let is_shown = || self.own_phase(*seq) == Some(PinPhase::Pinned);
-        if is_shown() && self.0.ipfs.lacks_block(spec.cid).await && is_shown() {
-            self.ledger()
-                .report_damage(spec, "the IPFS node lost the root block");
-            self.ledger().add_damaged(&[seq.0].into_iter().collect());
-            self.0.verifier.passes.set_suspect();
-        }
     }
 
     async fn check_writes(&self, interval: Duration) {

@@ -15,7 +15,7 @@ use ipfs_cluster_protocol::{
     claim::Owner,
     id::{Cid, MemberNo, PeerId, PinSeq, Rev},
     limits::PAGE_MAX,
-    pin::{Holders, Pin, PinPhase},
+    pin::{Holders, Pin, PinPhase, PinSpec},
     placement::Availability,
     repair::SeqSet,
     rpc::{Confirmation, WriteError},
@@ -63,9 +63,9 @@ pub(crate) struct LastCopies {
     pub(crate) trash: Option<String>,
 }
 
-/// Returns whether the cluster has received the content of a pin. `had_copy` is its segment of [`PinSet::HadCopy`].
-pub(in crate::cluster) fn had_content(pin: &Pin, had_copy: &RoaringBitmap) -> bool {
-    pin.spec.size > 0 || had_copy.contains(pin.seq.segment_and_offset().1)
+/// Returns whether the cluster has received the content of a pin. `had_copy` tells whether [`PinSet::HadCopy`] has it.
+pub(in crate::cluster) fn had_content(spec: &PinSpec, had_copy: bool) -> bool {
+    spec.size > 0 || had_copy
 }
 
 impl LastCopies {
@@ -252,7 +252,7 @@ impl OpenPins {
                 let offset = pin.seq.segment_and_offset().1;
                 let holders = reported.iter().filter(|(_, pins)| pins.contains(offset));
                 OpenPin {
-                    had_content: had_content(&pin, &had_copy),
+                    had_content: had_content(&pin.spec, had_copy.contains(offset)),
                     pin,
                     holders: holders.map(|(m, _)| (m.number, m.peer.clone())).collect(),
                     has_failed: failed.contains(offset),

@@ -14,7 +14,10 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::{Duration, Instant, sleep};
 
-use crate::cluster::{Cluster, ClusterError, collection::Endangered, rpc::call_error};
+use crate::cluster::{
+    Cluster, ClusterError, collection::Endangered, leader::last_copies::had_content,
+    rpc::call_error,
+};
 
 /// Maximum encoded size of the blocks that the response of one peer names. The garbage collection
 /// removes further blocks without naming them, so that the response fits into a frame.
@@ -103,6 +106,7 @@ impl Cluster {
             match ipfs.stored_blocks().check_complete(&pin.spec).await {
                 Ok(()) => {}
                 Err(error @ IpfsError::Unreachable(_)) => return Err(error.into()),
+                Err(_) if pin.is_interrupted && self.is_stored_elsewhere(&pin.spec).await? => {}
                 Err(error) => {
                     let cause =
                         format!("no link reaches the blocks below an unreadable one: {error}");
@@ -120,11 +124,16 @@ impl Cluster {
     async fn needed_pins(&self) -> Result<Vec<NeededPin>, ClusterError> {
         let mut needed = Vec::new();
         for spec in self.interrupted_pins().await? {
-            if !self.0.ipfs.lacks_block(spec.cid).await {
+            let may_be_last_copy = had_content(&spec, false);
+            // Such a pin has no holders, so any member may have lost its root.
+            if !self.0.ipfs.lacks_block(spec.cid).await
+                || may_be_last_copy
+                    && spec.mode == PinMode::Recursive
+                    && !self.is_stored_elsewhere(&spec).await?
+            {
                 needed.push(NeededPin {
                     is_interrupted: true,
-                    // Such a pin has no holders, and no record of a copy; see `had_content`.
-                    may_be_last_copy: spec.size > 0,
+                    may_be_last_copy,
                     spec,
                 });
             }

@@ -21,7 +21,7 @@ use ipfs_cluster_ipfs::{
 };
 use ipfs_cluster_protocol::{
     id::{Cid, PeerId, Rev},
-    pin::PinType,
+    pin::{PinSpec, PinType},
     rpc::{RpcRequest, RpcResponse},
     state::{Member, query, trash::Scan},
     trash::TrashRow,
@@ -46,6 +46,10 @@ const CONCURRENT_ROWS: usize = 16;
 const RESPONSE_TIME: Duration = Duration::from_millis(300);
 /// Time without a request after which a walk gives way to others.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Error of a walk that has not ended.
+const STILL_READS: &str = "the peer still reads the blocks";
+/// Time for which a collection waits for the walks through one pin.
+const WALKS_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Number of lacking pins at which a pass ends.
 const FOUND_MAX: usize = 10_000;
 /// Time after which a search examines the lacking pins again. They may have expired, been given up or been added again.
@@ -73,11 +77,15 @@ impl Walks {
             walk
         };
         let Ok(result) = timeout(RESPONSE_TIME, walk).await else {
-            return RpcResponse::Error("the peer still reads the blocks".to_owned());
+            return RpcResponse::Error(STILL_READS.to_owned());
         };
         self.0.lock().remove(&dag);
         RpcResponse::Bool(result)
     }
+}
+
+fn dag_request(spec: &PinSpec) -> RpcRequest {
+    RpcRequest::HasDag(spec.cid, spec.mode, spec.pin_type == PinType::Shard)
 }
 
 fn start_walk(node: SharedIpfs, (cid, depth): Dag) -> Walk {
@@ -204,14 +212,31 @@ impl Cluster {
         Ok(search.ended_at.is_some())
     }
 
+    /// Returns whether another member confirms all blocks of a pin. Waits while a member reads them.
+    pub(in crate::cluster) async fn is_stored_elsewhere(
+        &self,
+        spec: &PinSpec,
+    ) -> Result<bool, ClusterError> {
+        let deadline = Instant::now() + WALKS_TIMEOUT;
+        for member in self.0.leader.other_stores(&self.0.local_peer).await? {
+            while Instant::now() < deadline {
+                match self.call(&member.peer, dag_request(spec)).await {
+                    Ok(RpcResponse::Bool(true)) => return Ok(true),
+                    Ok(RpcResponse::Error(error)) if error == STILL_READS => {}
+                    _ => break,
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns whether one of these members has some content, or `None` if that is not known yet.
     async fn is_stored_on(&self, content: &Content, members: &[Member]) -> Option<bool> {
         let (spec, mut members) = (&content.spec, Vec::from_iter(members));
         members.sort_by_key(|member| !content.holders.contains(&member.peer));
         let mut result = Some(false);
         for member in members {
-            let request = RpcRequest::HasDag(spec.cid, spec.mode, spec.pin_type == PinType::Shard);
-            match self.call(&member.peer, request).await {
+            match self.call(&member.peer, dag_request(spec)).await {
                 Ok(RpcResponse::Bool(true)) => return Some(true),
                 Ok(RpcResponse::Bool(false)) => {}
                 _ => result = None,

@@ -114,7 +114,11 @@ impl Reconciler {
             ref desired,
             unmeasured,
             is_replaced,
+            is_removed,
         } = pin;
+        if is_removed {
+            self.context.ledger.pinned_once.remove(seq);
+        }
         let is_unmeasured = unmeasured.is_some();
         if is_unmeasured || self.tasks.contains_key(&seq) {
             self.tasks.entry(seq).or_default().unmeasured = unmeasured;
@@ -485,6 +489,9 @@ impl Reconciler {
             attempts,
             phase_since: wall_clock(),
         });
+        if phase == PinPhase::Pinned && !self.context.parts.ipfs.has_member_source() {
+            self.context.ledger.pinned_once.insert(seq);
+        }
         self.context.parts.tables.set_phase(seq, phase, info);
     }
 

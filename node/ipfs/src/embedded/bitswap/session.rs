@@ -31,7 +31,7 @@ use super::{
     BitswapShared,
     client::{ReceivedBlock, SessionId, SessionScope},
 };
-use crate::{BlockSource, IpfsError, denylist::Subject};
+use crate::{BlockSource, IpfsError, denylist::Subject, integrity::ReadRoot};
 
 /// Time after which the node searches for providers of a block that no peer has.
 const SEARCH_DELAY: Duration = Duration::from_secs(1);
@@ -92,6 +92,7 @@ pub(in super::super) struct Session {
     gives_up: bool,
     /// First requested block.
     root: OnceLock<Cid>,
+    read_root: ReadRoot,
     search: Mutex<Search>,
     /// Has a clone for each running request to HTTP providers.
     http_requests: Arc<()>,
@@ -145,6 +146,7 @@ impl Session {
             kind,
             gives_up: false,
             root: OnceLock::new(),
+            read_root: ReadRoot::default(),
             search: Mutex::new(Search {
                 last_block: Instant::now(),
                 is_lacking: false,
@@ -263,6 +265,7 @@ impl Session {
         check_supported(cid)?;
         self.bitswap.denylist.check_cid(cid)?;
         self.root.get_or_init(|| *cid);
+        self.read_root.of(*cid);
         Ok(())
     }
 
@@ -340,7 +343,8 @@ impl Session {
         if let Ok(received) = timeout(SEARCH_DELAY, &mut response).await {
             return received.map_err(|_| closed());
         }
-        let report = || self.bitswap.store.damage().report_search(*cid);
+        let root = self.read_root.of(*cid);
+        let report = || self.bitswap.store.damage().report_search(*cid, root);
         self.check_sources(cid, false).inspect_err(|_| report())?;
         let mut is_unreported = matches!(self.kind, SessionKind::Read | SessionKind::Members);
         loop {
@@ -584,6 +588,10 @@ impl BlockSource for Session {
 
     fn check_path(&self, path: &ContentPath) -> Result<(), IpfsError> {
         self.bitswap.denylist.check(&Subject::of_path(path))
+    }
+
+    fn set_unrelated(&self) {
+        self.read_root.set_unrelated();
     }
 }
 

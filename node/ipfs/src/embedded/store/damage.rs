@@ -89,8 +89,8 @@ impl Damage {
         let _ = self.events.send(BlockEvent::Corrupt(cid));
     }
 
-    pub(in super::super) fn report_search(&self, cid: Cid) {
-        let _ = self.events.send(BlockEvent::Searched(cid));
+    pub(in super::super) fn report_search(&self, cid: Cid, root: Cid) {
+        let _ = self.events.send(BlockEvent::Searched { cid, root });
     }
 
     pub(in super::super) fn report_replaced(&self, cid: Cid) {

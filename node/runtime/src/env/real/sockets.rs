@@ -4,7 +4,7 @@ use std::{
     fs, io,
     net::{IpAddr, Shutdown, SocketAddr},
     path::{Path, PathBuf},
-    sync::LazyLock,
+    sync::{Arc, LazyLock},
 };
 
 use futures::{FutureExt as _, future::BoxFuture};
@@ -53,21 +53,38 @@ impl Listen for Sockets {
     }
 }
 
+async fn connect(addr: Addr, resets: bool) -> io::Result<ByteStream> {
+    Ok(match addr {
+        Addr::Tcp(host, port) | Addr::Tls(host, port) => {
+            let found = lookup_host((lookup_name(&host), port)).await?.collect();
+            let addresses = alternate_families(found);
+            let stream = first_connection(addresses, TcpStream::connect).await?;
+            stream.set_nodelay(true)?;
+            if resets {
+                stream.set_zero_linger()?;
+            }
+            Box::new(stream)
+        }
+        Addr::Unix(path) => Box::new(UnixStream::connect(path).await?),
+    })
+}
+
+/// Result of [`Connect::resetting`].
+struct ResettingSockets;
+
+impl Connect for ResettingSockets {
+    fn connect(&self, addr: Addr) -> BoxFuture<'static, io::Result<ByteStream>> {
+        connect(addr, true).boxed()
+    }
+}
+
 impl Connect for Sockets {
     fn connect(&self, addr: Addr) -> BoxFuture<'static, io::Result<ByteStream>> {
-        async move {
-            Ok(match addr {
-                Addr::Tcp(host, port) | Addr::Tls(host, port) => {
-                    let found = lookup_host((lookup_name(&host), port)).await?.collect();
-                    let addresses = alternate_families(found);
-                    let stream = first_connection(addresses, TcpStream::connect).await?;
-                    stream.set_nodelay(true)?;
-                    Box::new(stream) as ByteStream
-                }
-                Addr::Unix(path) => Box::new(UnixStream::connect(path).await?),
-            })
-        }
-        .boxed()
+        connect(addr, false).boxed()
+    }
+
+    fn resetting(&self) -> Option<Arc<dyn Connect>> {
+        Some(Arc::new(ResettingSockets))
     }
 
     fn resolve(&self, host: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
@@ -223,6 +240,24 @@ mod tests {
     async fn tcp_listener_resolves_localhost_and_picks_port() {
         let at = echo_once(Addr::Tcp("localhost".to_owned(), 0)).await;
         assert!(matches!(at, Addr::Tcp(_, port) if port != 0));
+    }
+
+    #[tokio::test]
+    async fn dropped_resetting_connection_sends_no_further_bytes() {
+        let mut server = Sockets
+            .listen(Addr::Tcp("127.0.0.1".to_owned(), 0))
+            .await
+            .unwrap();
+        let client = Sockets.resetting().unwrap().connect(server.local_addr());
+        let (accepted, connected) = tokio::join!(server.accept(), client);
+        let ((mut far, _), mut near) = (accepted.unwrap(), connected.unwrap());
+        // More than the receiver buffers.
+        let written = near.write(&vec![0; 16 << 20]).await.unwrap();
+        drop(near);
+        let mut got = Vec::new();
+        let error = far.read_to_end(&mut got).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
+        assert!(got.len() < written, "{written}");
     }
 
     #[tokio::test]

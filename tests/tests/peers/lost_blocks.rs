@@ -1,0 +1,325 @@
+//! Collections, reads and backups after Kubo has lost a pin or one of its blocks.
+
+use std::{fs, future::ready, slice::from_ref, time::Duration};
+
+use ipfs_cluster_tests::{
+    Cluster, Peer, Setup, corrupt::flip_stored_bit, http, random_bytes, run_test, wait_until,
+};
+
+use crate::kubo::KuboDaemon;
+
+/// Starts a peer for each node, and further ones with the embedded node.
+async fn start(peers: usize, nodes: &[KuboDaemon]) -> Cluster {
+    let mut setup = Setup::with_peers(peers);
+    for (n, kubo) in nodes.iter().enumerate() {
+        setup = setup.with_ipfs_node(n, &format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port()));
+    }
+    Cluster::start(setup).await
+}
+
+/// Writes a file with two leaves. Returns its path and its bytes.
+fn write_file(peer: &Peer) -> (String, Vec<u8>) {
+    let (path, data) = (peer.dir.join("file"), random_bytes(400_000));
+    fs::write(&path, &data).unwrap();
+    (path.to_str().unwrap().to_owned(), data)
+}
+
+/// Deletes the file of the block with some bytes, as a check of the file system would. Kubo keeps its pins.
+fn delete_block_file(kubo: &KuboDaemon, bytes: &[u8]) {
+    let dirs = fs::read_dir(kubo.repo().join("blocks")).unwrap().flatten();
+    let mut files = dirs
+        .flat_map(|dir| fs::read_dir(dir.path()))
+        .flatten()
+        .flatten();
+    let has_bytes = |content: Vec<u8>| content.windows(bytes.len()).any(|part| part == bytes);
+    let file = files.find(|file| fs::read(file.path()).is_ok_and(has_bytes));
+    fs::remove_file(file.unwrap().path()).unwrap();
+}
+
+async fn assert_refuses_collection(peer: &Peer, root: &str) {
+    let (code, text) = wait_until("ready peer", Duration::from_secs(30), || {
+        let (code, out, err) = peer.ctl(&["ipfs", "gc", "--local"]);
+        let text = out + &err;
+        ready(match text.contains("is not ready") {
+            true => Err(text),
+            false => Ok((code, text)),
+        })
+    })
+    .await;
+    assert!(
+        code != 0 && text.contains(root) && text.contains("no link reaches"),
+        "{text}"
+    );
+}
+
+/// Removes a pin and one of its blocks. The peer may restore the pin between the two commands.
+async fn remove_pinned_block(kubo: &KuboDaemon, root: &str, block: &str) {
+    wait_until("removal of block", Duration::from_secs(30), || {
+        kubo.command().args(["pin", "rm", root]).output().unwrap();
+        let removal = kubo.command().args(["block", "rm", block]).output();
+        let is_removed = removal.as_ref().is_ok_and(|output| output.status.success());
+        ready(is_removed.then_some(()).ok_or(format!("{removal:?}")))
+    })
+    .await;
+}
+
+pub(crate) fn collect_after_lost_link() {
+    run_test(async {
+        for (loses_root, event) in [(false, ""), (true, ""), (true, "restart"), (true, "change")] {
+            let kubo = KuboDaemon::offline();
+            let mut cluster = start(1, from_ref(&kubo)).await;
+            let (peer, path) = (&cluster.peers[0], cluster.peers[0].dir.join("file"));
+            fs::write(&path, random_bytes(400_000)).unwrap();
+            let (_, root, _) = peer.ctl(&["add", "-Qw", "--wait", path.to_str().unwrap()]);
+            let root = root.trim();
+            let file = kubo.run(&["refs", root]);
+            let leaves = kubo.run(&["refs", &file]);
+            if event == "restart" {
+                assert_eq!(cluster.peers[0].stop().await, Some(0));
+            }
+            remove_pinned_block(&kubo, root, if loses_root { root } else { &file }).await;
+            if event == "restart" {
+                cluster.restart(0).await;
+            } else if event == "change" {
+                let change = ["pin", "set", "--metadata", "a=b", root];
+                assert_eq!(cluster.peers[0].ctl(&change).0, 0);
+            }
+            assert_refuses_collection(&cluster.peers[0], root).await;
+            for leaf in leaves.lines() {
+                kubo.run(&["block", "stat", "--offline", leaf]);
+            }
+        }
+    });
+}
+
+pub(crate) fn back_up_without_root() {
+    run_test(async {
+        for reader in [0, 1] {
+            let kubo = KuboDaemon::offline();
+            let cluster = start(2, from_ref(&kubo)).await;
+            let holder = &cluster.peers[0];
+            let (file, backup) = (holder.dir.join("file"), holder.dir.join("backup"));
+            fs::write(&file, random_bytes(400_000)).unwrap();
+            let cid = kubo.run(&["add", "-Q", file.to_str().unwrap()]);
+            let pin = [
+                "pin",
+                "add",
+                "--wait",
+                "--replication=1",
+                "--allocations",
+                &holder.name,
+                &cid,
+            ];
+            assert_eq!(holder.ctl(&pin).0, 0);
+            remove_pinned_block(&kubo, &cid, &cid).await;
+            let backup = ["backup", "--content", backup.to_str().unwrap()];
+            let (code, _, err) = cluster.peers[reader].ctl(&backup);
+            assert!(code == 4 && err.contains("verify CID"), "{err}");
+            cluster
+                .wait_for_status(0, &cid, "unexpectedly_unpinned", 1)
+                .await;
+        }
+    });
+}
+
+pub(crate) fn collect_after_lost_pin() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let cluster = start(1, from_ref(&kubo)).await;
+        let (peer, data) = (&cluster.peers[0], random_bytes(400_000));
+        let file = peer.dir.join("file");
+        fs::write(&file, &data).unwrap();
+        // The cluster does not know the size of a pin that Kubo had before.
+        let cid = kubo.run(&["add", "-Q", file.to_str().unwrap()]);
+        assert_eq!(peer.ctl(&["pin", "add", "--wait", &cid]).0, 0);
+        kubo.run(&["pin", "rm", &cid]);
+        assert_eq!(peer.ctl(&["ipfs", "gc"]).0, 0);
+        let read = kubo.command().args(["cat", "--offline", &cid]).output();
+        assert!(read.unwrap().stdout == data);
+    });
+}
+
+/// The peer is down during the loss, and the other holder wrongly shows its copy as pinned.
+pub(crate) fn collect_next_to_damaged_copy() {
+    run_test(async {
+        for is_foreign in [false, true] {
+            let nodes = [(); 2].map(|()| KuboDaemon::isolated());
+            let mut cluster = start(2, &nodes).await;
+            let (path, data) = write_file(&cluster.peers[0]);
+            let add = ["add", "-Q", &format!("--pin={is_foreign}"), &path];
+            let [root, _] = nodes.each_ref().map(|kubo| kubo.run(&add));
+            let leaves = nodes[0].run(&["refs", &root]);
+            assert_eq!(cluster.peers[0].ctl(&["pin", "add", &root]).0, 0);
+            cluster.wait_for_status(0, &root, "pinned", 2).await;
+            if is_foreign {
+                // The start of a verification saves what the peer knows.
+                let verify = ["verify", "--peer", &cluster.peers[0].name, &root];
+                assert_eq!(cluster.peers[0].ctl(&verify).0, 0);
+            }
+            cluster.peers[0].kill();
+            remove_pinned_block(&nodes[0], &root, &root).await;
+            flip_stored_bit(&nodes[1].repo().join("blocks"), &data[..32]);
+            cluster.restart(0).await;
+            cluster.wait_for_status(0, &root, "pinned", 1).await;
+            assert_refuses_collection(&cluster.peers[0], &root).await;
+            for leaf in leaves.lines() {
+                nodes[0].run(&["block", "stat", "--offline", leaf]);
+            }
+        }
+    });
+}
+
+pub(crate) fn collect_on_former_holder() {
+    run_test(async {
+        let nodes = [(); 2].map(|()| KuboDaemon::isolated());
+        let mut cluster = start(2, &nodes).await;
+        let (path, _) = write_file(&cluster.peers[0]);
+        let add = ["add", "-Q", "--pin=false", &path];
+        let [root, _] = nodes.each_ref().map(|kubo| kubo.run(&add));
+        let leaves = nodes[0].run(&["refs", &root]);
+        let has_leaves = || {
+            let stored = nodes[0]
+                .command()
+                .args(["block", "stat", "--offline"])
+                .arg(leaves.lines().next().unwrap())
+                .output();
+            stored.unwrap().status.success()
+        };
+        for holder in &cluster.peers {
+            let pin = [
+                "pin",
+                "add",
+                "--wait",
+                "--replication=1",
+                "--allocations",
+                &holder.name,
+                &root,
+            ];
+            assert_eq!(holder.ctl(&pin).0, 0);
+        }
+        wait_until("released copy", Duration::from_secs(60), || {
+            let removal = nodes[0].command().args(["block", "rm", &root]).output();
+            ready(
+                removal
+                    .unwrap()
+                    .status
+                    .success()
+                    .then_some(())
+                    .ok_or("pinned"),
+            )
+        })
+        .await;
+        cluster.peers[1].stop().await;
+        assert_refuses_collection(&cluster.peers[0], &root).await;
+        assert!(has_leaves());
+
+        cluster.restart(1).await;
+        wait_until("collection", Duration::from_secs(60), || {
+            let (code, out, err) = cluster.peers[0].ctl(&["ipfs", "gc", "--local"]);
+            ready((code == 0).then_some(()).ok_or(out + &err))
+        })
+        .await;
+        assert!(!has_leaves());
+    });
+}
+
+pub(crate) fn collect_with_interrupted_pin() {
+    run_test(async {
+        let nodes = [(); 3].map(|()| KuboDaemon::isolated());
+        let mut cluster = start(3, &nodes).await;
+        cluster.wait_for_voters().await;
+        let (path, _) = write_file(&cluster.peers[0]);
+        let other = http::add(cluster.peers[0].rest_port(), "", b"pin with a size").await;
+        let root = nodes[0].run(&["add", "-Q", "--pin=false", &path]);
+        let leaves = nodes[0].run(&["refs", &root]);
+        let backup = cluster.peers[0]
+            .request("GET", "/backup")
+            .await
+            .unwrap()
+            .text();
+        let line = backup.lines().find(|line| line.contains(&other)).unwrap();
+        let line = line.replace(&other, &root);
+
+        let leader = cluster.leader().await;
+        let others = [(leader + 1) % 3, (leader + 2) % 3];
+        for peer in others {
+            cluster.peers[peer].freeze().await;
+        }
+        let port = cluster.peers[leader].rest_port();
+        let _unknown = http::send(port, "POST", "/pins?restore=true", "", line.as_bytes()).await;
+        cluster.peers.iter_mut().for_each(Peer::kill);
+        for peer in others {
+            cluster.peers[peer].spawn(&[]);
+        }
+        for peer in others {
+            cluster.peers[peer].wait_ready().await;
+        }
+        cluster.peers[others[0]]
+            .wait_for_ctl(&["pin", "add", &other], &other)
+            .await;
+        cluster.restart(leader).await;
+        cluster.peers[1].wait_for_ctl(&["trash", "ls"], &root).await;
+
+        let (code, out, err) = cluster.peers[1].ctl(&["ipfs", "gc", "--local"]);
+        assert_eq!(code, 0, "the first peer has a whole copy: {out}{err}");
+        nodes[0].run(&["block", "rm", &root]);
+        assert_refuses_collection(&cluster.peers[0], &root).await;
+        for leaf in leaves.lines() {
+            nodes[0].run(&["block", "stat", "--offline", leaf]);
+        }
+        let give_up = ["trash", "empty", "--reason", "interrupted", "--yes"];
+        assert_eq!(cluster.peers[0].ctl(&give_up).0, 0);
+        assert_eq!(cluster.peers[0].ctl(&["ipfs", "gc", "--local"]).0, 0);
+    });
+}
+
+/// Two pins share the leaf. A read or a backup of one of them ends the status "pinned" of both.
+pub(crate) fn read_without_leaf() {
+    run_test(async {
+        for (reader, is_backup) in [(0, false), (1, false), (1, true)] {
+            let nodes = [KuboDaemon::offline()];
+            let cluster = start(2, &nodes).await;
+            let (holder, reader) = (&cluster.peers[0], &cluster.peers[reader]);
+            let (path, data) = write_file(holder);
+            let copy = format!("{path}-copy");
+            fs::copy(&path, &copy).unwrap();
+            let [folder, other] = [&path, &copy].map(|path| nodes[0].run(&["add", "-Qw", path]));
+            for cid in [&folder, &other] {
+                let pin = [
+                    "pin",
+                    "add",
+                    "--wait",
+                    "--replication=1",
+                    "--allocations",
+                    &holder.name,
+                    cid,
+                ];
+                assert_eq!(holder.ctl(&pin).0, 0);
+            }
+            delete_block_file(&nodes[0], &data[300_000..300_032]);
+            let found = async {
+                for cid in [&folder, &other] {
+                    cluster
+                        .wait_for_status(0, cid, "unexpectedly_unpinned", 1)
+                        .await;
+                }
+            };
+            if is_backup {
+                let backup = holder.dir.join("backup");
+                let backup = ["backup", "--content", backup.to_str().unwrap(), &folder];
+                assert_eq!(reader.ctl(&backup).0, 4);
+                found.await;
+                continue;
+            }
+            let read = async {
+                let path = format!("/ipfs/cat?arg=/ipfs/{folder}/file");
+                let _incomplete = reader.request("GET", &path).await;
+                std::future::pending().await
+            };
+            tokio::select! {
+                () = read => {}
+                () = found => {}
+            }
+        }
+    });
+}
