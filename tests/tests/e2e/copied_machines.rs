@@ -25,6 +25,31 @@ fn copy(from: &Path, to: &Path) {
     );
 }
 
+fn signal(peer: &Peer, name: &str) {
+    assert!(
+        Command::new("kill")
+            .args([name, &peer.pid().to_string()])
+            .status()
+            .unwrap()
+            .success()
+    );
+}
+
+/// Stops a peer. On a busy machine, its threads can still store an entry after `kill` has returned.
+async fn freeze(peer: &Peer) {
+    signal(peer, "-STOP");
+    let is_stopped = |task: fs::DirEntry| {
+        let status = fs::read_to_string(task.path().join("status"));
+        status.is_ok_and(|status| status.contains("State:\tT"))
+    };
+    wait_until("stopped threads", Duration::from_secs(30), || async {
+        let tasks = fs::read_dir(format!("/proc/{}/task", peer.pid()));
+        let has_stopped = tasks.into_iter().flatten().flatten().all(is_stopped);
+        has_stopped.then_some(()).ok_or("a thread runs")
+    })
+    .await;
+}
+
 async fn until_writable(peer: &Peer) {
     wait_until("writes", Duration::from_secs(60), || async {
         http::ok(peer.request("GET", "/health/ready?for=write").await)
@@ -219,7 +244,7 @@ fn replaced_entry_goes_to_trash() {
         )
         .await;
         for peer in others {
-            cluster.peers[peer].freeze().await;
+            freeze(&cluster.peers[peer]).await;
         }
         let path = format!("/pins/{cid}?name=last");
         assert!(http::ok(cluster.peers[leader].request("POST", &path).await).is_err());
@@ -281,9 +306,9 @@ fn check_fails_as_soon_as_peer_freezes() {
         cluster.peers[0]
             .wait_for_ctl(&["overview"], "Status: OK")
             .await;
-        cluster.peers[2].signal("-STOP");
+        signal(&cluster.peers[2], "-STOP");
         let (code, text, _) = cluster.peers[0].ctl(&["overview", "--check"]);
-        cluster.peers[2].signal("-CONT");
+        signal(&cluster.peers[2], "-CONT");
         assert!(code == 4 && text.contains("does not respond"), "{text}");
         cluster.peers[0]
             .wait_for_ctl(&["overview"], "Status: OK")
@@ -333,7 +358,7 @@ fn clone_stops_when_frozen_original_continues() {
         let mut cluster = Cluster::start(Setup::with_peers(3).without_relays()).await;
         let snapshot = take_snapshot(&mut cluster, 2).await;
         cluster.wait_until_connected().await;
-        cluster.peers[2].signal("-STOP");
+        signal(&cluster.peers[2], "-STOP");
         let mut clone = Peer::existing("clone", snapshot.path(), loopback_env("clone"));
         let earlier = clone.log().len();
         clone.spawn(&[]);
@@ -347,7 +372,7 @@ fn clone_stops_when_frozen_original_continues() {
         clone.wait_ready().await;
         until_writable(&clone).await;
         let (cid, content) = add_on(&clone, &crate::id(&cluster, 2)).await;
-        cluster.peers[2].signal("-CONT");
+        signal(&cluster.peers[2], "-CONT");
         assert_eq!(clone.wait_for_exit().await, Some(1));
         assert!(clone.log_tail().contains("keep the old directory"));
         until_problem(&cluster.peers[2], "fenced").await;

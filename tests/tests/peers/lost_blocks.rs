@@ -2,8 +2,14 @@
 
 use std::{fs, future::ready, slice::from_ref, time::Duration};
 
+use ipfs_cluster_consensus::dropped::DroppedPin;
+use ipfs_cluster_protocol::{
+    codec::Format,
+    pin::{PinSpec, Replication},
+};
+use ipfs_cluster_runtime::env::wall_clock;
 use ipfs_cluster_tests::{
-    Cluster, Peer, Setup, corrupt::flip_stored_bit, http, random_bytes, run_test, wait_until,
+    Cluster, Peer, Setup, corrupt::flip_stored_bit, random_bytes, run_test, wait_until,
 };
 
 use crate::kubo::KuboDaemon;
@@ -225,40 +231,24 @@ pub(crate) fn collect_on_former_holder() {
 
 pub(crate) fn collect_with_interrupted_pin() {
     run_test(async {
-        let nodes = [(); 3].map(|()| KuboDaemon::isolated());
-        let mut cluster = start(3, &nodes).await;
-        cluster.wait_for_voters().await;
-        let (path, _) = write_file(&cluster.peers[0]);
-        let other = http::add(cluster.peers[0].rest_port(), "", b"pin with a size").await;
+        let nodes = [(); 2].map(|()| KuboDaemon::isolated());
+        let mut cluster = start(2, &nodes).await;
+        let (path, data) = write_file(&cluster.peers[0]);
         let root = nodes[0].run(&["add", "-Q", "--pin=false", &path]);
         let leaves = nodes[0].run(&["refs", &root]);
-        let backup = cluster.peers[0]
-            .request("GET", "/backup")
-            .await
-            .unwrap()
-            .text();
-        let line = backup.lines().find(|line| line.contains(&other)).unwrap();
-        let line = line.replace(&other, &root);
-
-        let leader = cluster.leader().await;
-        let others = [(leader + 1) % 3, (leader + 2) % 3];
-        for peer in others {
-            cluster.peers[peer].freeze().await;
-        }
-        let port = cluster.peers[leader].rest_port();
-        let _unknown = http::send(port, "POST", "/pins?restore=true", "", line.as_bytes()).await;
-        cluster.peers.iter_mut().for_each(Peer::kill);
-        for peer in others {
-            cluster.peers[peer].spawn(&[]);
-        }
-        for peer in others {
-            cluster.peers[peer].wait_ready().await;
-        }
-        cluster.peers[others[0]]
-            .wait_for_ctl(&["pin", "add", &other], &other)
-            .await;
-        cluster.restart(leader).await;
-        cluster.peers[1].wait_for_ctl(&["trash", "ls"], &root).await;
+        // A former leader keeps this file after the loss of its last write.
+        let mut spec = PinSpec::new(root.parse().unwrap(), Replication::Everywhere);
+        spec.size = data.len() as u64;
+        let written_at = wall_clock();
+        cluster.peers[1].stop().await;
+        let file = cluster.peers[1].dir.join("state/dropped-pins");
+        fs::write(
+            file,
+            Format(1).encode(&vec![DroppedPin { spec, written_at }]),
+        )
+        .unwrap();
+        cluster.restart(1).await;
+        cluster.peers[0].wait_for_ctl(&["trash", "ls"], &root).await;
 
         let (code, out, err) = cluster.peers[1].ctl(&["ipfs", "gc", "--local"]);
         assert_eq!(code, 0, "the first peer has a whole copy: {out}{err}");
@@ -276,7 +266,12 @@ pub(crate) fn collect_with_interrupted_pin() {
 /// Two pins share the leaf. A read or a backup of one of them ends the status "pinned" of both.
 pub(crate) fn read_without_leaf() {
     run_test(async {
-        for (reader, is_backup) in [(0, false), (1, false), (1, true)] {
+        for (reader, is_backup, keeps_pin) in [
+            (0, false, true),
+            (1, false, true),
+            (1, true, true),
+            (0, false, false),
+        ] {
             let nodes = [KuboDaemon::offline()];
             let cluster = start(2, &nodes).await;
             let (holder, reader) = (&cluster.peers[0], &cluster.peers[reader]);
@@ -297,8 +292,11 @@ pub(crate) fn read_without_leaf() {
                 assert_eq!(holder.ctl(&pin).0, 0);
             }
             delete_block_file(&nodes[0], &data[300_000..300_032]);
+            if !keeps_pin {
+                nodes[0].run(&["pin", "rm", &folder]);
+            }
             let found = async {
-                for cid in [&folder, &other] {
+                for cid in [&folder].into_iter().chain(keeps_pin.then_some(&other)) {
                     cluster
                         .wait_for_status(0, cid, "unexpectedly_unpinned", 1)
                         .await;

@@ -20,7 +20,7 @@ use ipfs_cluster_ctl::files::{
     pin_list::{ListError, Selection},
 };
 use ipfs_cluster_protocol::{
-    api::query::Query,
+    api::{query::Query, status::TrackerStatus},
     units::{format_count, format_size, format_span, parse_size},
 };
 use serde::Serialize;
@@ -223,12 +223,17 @@ impl CommandContext {
         })
     }
 
-    /// Lets the holders hash these pins, which may still have the status `pinned`. The backup does not depend on the result.
+    /// Lets the holders hash those pins that still have the status `pinned`. The backup does not depend on the result.
     async fn recover_incomplete(&self, pins: &IncompletePins) {
-        let requests = stream::iter(pins.first_cids())
-            .for_each_concurrent(CONCURRENT_RECOVERIES, async |cid| {
-                drop(self.client.recover(cid, false).await)
-            });
+        let recover = async |cid| {
+            let status = self.client.status(cid, false).await;
+            let mut copies = status.iter().flat_map(|status| status.peer_map.values());
+            if copies.any(|copy| copy.status == TrackerStatus::Pinned) {
+                let _ = self.client.recover(cid, false).await;
+            }
+        };
+        let requests =
+            stream::iter(pins.first_cids()).for_each_concurrent(CONCURRENT_RECOVERIES, recover);
         let _ = timeout(RECOVERIES_TIMEOUT, requests).await;
     }
 

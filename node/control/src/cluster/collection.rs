@@ -16,6 +16,7 @@ use ipfs_cluster_protocol::{
     time::Timestamp,
 };
 use parking_lot::Mutex;
+use roaring::RoaringTreemap;
 use tokio::time::{Duration, Instant};
 
 use super::{Cluster, ClusterError, Inner, ItemStream, Sender, leader::last_copies::had_content};
@@ -61,7 +62,10 @@ impl LateCluster {
     #[must_use]
     pub fn endangered_pins(&self) -> ItemStream<Pin> {
         match self.get() {
-            Some(cluster) => cluster.endangered_pins().map_ok(|found| found.pin).boxed(),
+            Some(cluster) => cluster
+                .endangered_pins(Arc::default())
+                .map_ok(|found| found.pin)
+                .boxed(),
             None => stream::iter([Err(not_ready())]).boxed(),
         }
     }
@@ -75,8 +79,17 @@ pub(super) struct Endangered {
     pub(super) is_elsewhere: bool,
 }
 
+/// Returns whether a missing block hides other blocks of a pin. Those of a sharded upload belong to its shards.
+pub(super) fn relies_on_links(spec: &PinSpec) -> bool {
+    spec.mode == PinMode::Recursive && spec.holders() != Holders::NoPeer
+}
+
 impl Cluster {
-    pub(super) fn endangered_pins(&self) -> ItemStream<Endangered> {
+    /// Adds the former copies of this peer that no pin needs to `released`.
+    pub(super) fn endangered_pins(
+        &self,
+        released: Arc<Mutex<RoaringTreemap>>,
+    ) -> ItemStream<Endangered> {
         let cluster = self.clone();
         let pins = async move {
             // The collection of the embedded node reads its pins itself.
@@ -85,11 +98,11 @@ impl Cluster {
                 false => Some(list_ipfs_pins(cluster.0.ipfs.clone(), SCANNED_PINS_MAX).await),
             };
             let pins = cluster.allocations(PinTypeFilter::ALL);
-            let shared = Arc::new((cluster, listed, Mutex::default()));
+            let shared = Arc::new((cluster, listed, Mutex::default(), released));
             pins.map_ok(move |pin| {
                 let shared = shared.clone();
                 async move {
-                    let (cluster, listed, silent) = &*shared;
+                    let (cluster, listed, silent, released) = &*shared;
                     if cluster.is_pinned(&pin, listed.as_ref()).await? {
                         return Ok(None);
                     }
@@ -98,8 +111,8 @@ impl Cluster {
                         true => cluster.ask_other_holders(pin, silent).await,
                         false => None,
                     };
-                    if found.is_none() && !is_held {
-                        cluster.ledger().pinned_once.remove(seq);
+                    if found.is_none() && !is_held && cluster.ledger().pinned_once.contains(seq) {
+                        released.lock().insert(seq.0);
                     }
                     Ok(found)
                 }
@@ -147,22 +160,25 @@ impl Cluster {
             return Ok(true);
         }
         // The embedded node protects the blocks of its allocations itself.
-        if self.0.ipfs.has_member_source() || pin.spec.mode == PinMode::Direct {
+        if self.0.ipfs.has_member_source() || !relies_on_links(&pin.spec) {
             return Ok(false);
         }
-        let local = &self.0.local_peer;
-        let is_held = pin.is_held_by(local);
-        let was_here =
-            self.ledger().pinned_once.contains(pin.seq) || self.ledger().is_damaged(pin.seq);
-        // A peer that is catching up or has released its copies must not let the others hash all of theirs.
-        let is_reported = || {
-            let members = self.member_watch().borrow().clone();
-            members.members.keys().any(|peer| {
-                peer != local && pin.is_held_by(peer) && reports_usable_copy(self, peer, pin.seq)
-            })
+        let (local, ledger) = (&self.0.local_peer, self.ledger());
+        let was_here = ledger.pinned_once.contains(pin.seq) || ledger.is_damaged(pin.seq);
+        let is_suspect = match (pin.is_held_by(local), was_here) {
+            (true, true) => true,
+            (false, false) => false,
+            // A peer that is catching up or has released its copies must not let the others hash all of theirs.
+            _ => {
+                let members = self.member_watch().borrow().clone();
+                !members.members.keys().any(|peer| {
+                    peer != local
+                        && pin.is_held_by(peer)
+                        && reports_usable_copy(self, peer, pin.seq)
+                })
+            }
         };
-        let is_lost = is_held && was_here;
-        Ok((is_lost || (is_held || was_here) && !is_reported()) && self.was_whole(pin).await?)
+        Ok(is_suspect && self.was_whole(pin).await?)
     }
 
     /// Only holders that confirm their copies now count. The `silent` ones are not asked again.

@@ -125,6 +125,7 @@ impl Cluster {
         age: Option<Duration>,
     ) -> Result<Confirmation, ClusterError> {
         let since = age.and_then(|age| Instant::now().checked_sub(age));
+        let checks_max = since.map_or(CHECKS_MAX, |_| CLIENT_CHECKS_MAX);
         let stored = self.read_state(move |state| query::stored(state, seq));
         let pin = stored.await?.and_then(StoredPin::live);
         let Some(pin) = pin.filter(|pin| pin.rev >= rev) else {
@@ -148,7 +149,7 @@ impl Cluster {
             Ok(Some("its repair has not ended".to_owned()))
         } else if self.ledger().is_hashed(seq, since) {
             self.lost_since_hash(cid).await
-        } else if let Some(found) = self.check_copy(pin, since).await {
+        } else if let Some(found) = self.check_copy(pin, since, checks_max).await {
             found
         } else {
             return Ok(Confirmation::Reading);
@@ -176,7 +177,11 @@ impl Cluster {
                     "pin {cid} is not hashed yet; `ipfs-cluster-ctl verify CID` waits"
                 ))
             };
-            match self.check_copy(pin, None).await.ok_or_else(unknown)? {
+            match self
+                .check_copy(pin, None, CLIENT_CHECKS_MAX)
+                .await
+                .ok_or_else(unknown)?
+            {
                 Ok(Some(_)) => return Ok(true),
                 Ok(None) | Err(IpfsError::NotPinned) => {}
                 Err(e) => return Err(e.into()),
@@ -185,12 +190,20 @@ impl Cluster {
         Ok(self.tracker().recover(cid).await)
     }
 
-    /// Starts to hash a copy with the status "pinned" if the IPFS node lacks a block that may belong to it.
+    /// Starts to check a copy with the status "pinned" if the IPFS node lacks a block that may belong to it.
     pub(crate) async fn check_copy_without(&self, pin: Pin, block: Cid) {
+        let (ipfs, ledger, cid) = (self.ipfs(), self.ledger(), pin.spec.cid);
         let is_shown = || self.own_phase(pin.seq) == Some(PinPhase::Pinned);
-        if is_shown() && self.ipfs().lacks_block(block).await && is_shown() {
-            self.ledger().forget_hash(pin.seq);
-            self.start_check(pin, CLIENT_CHECKS_MAX);
+        if !(is_shown() && ipfs.lacks_block(block).await && is_shown()) {
+            return;
+        }
+        // A repeated report must not void the hash that the first one has started.
+        if ledger.is_hashed(pin.seq, None) {
+            ledger.forget_hash(pin.seq);
+        }
+        match ipfs.pin_mode(cid).await {
+            Ok(None) => _ = self.tracker().recover(cid).await,
+            _ => drop(self.start_check(pin, CLIENT_CHECKS_MAX)),
         }
     }
 
@@ -213,8 +226,12 @@ impl Cluster {
 
     /// Hashes a copy, or joins its running check. Returns `None` if no read that started after `since`
     /// ends in time.
-    async fn check_copy(&self, pin: Pin, since: Option<Instant>) -> Option<Found> {
-        let checks_max = since.map_or(CHECKS_MAX, |_| CLIENT_CHECKS_MAX);
+    async fn check_copy(
+        &self,
+        pin: Pin,
+        since: Option<Instant>,
+        checks_max: usize,
+    ) -> Option<Found> {
         let (started_at, mut result) = self.start_check(pin, checks_max)?;
         let ended = timeout_at(
             started_at + RESULT_TIMEOUT,

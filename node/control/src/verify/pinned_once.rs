@@ -8,7 +8,7 @@ use roaring::RoaringTreemap;
 /// Maximum size of the saved set in bytes. It suffices for any selection of 16 million pins.
 const SAVED_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// Pins of which Kubo has had a copy, until they are removed or a collection may take their blocks.
+/// Pins of which Kubo has had a copy, until they are removed or a collection has taken their blocks.
 ///
 /// The set may contain further pins. A collection then only asks their holders.
 #[derive(Debug, Default)]
@@ -29,6 +29,10 @@ impl PinnedOnce {
 
     pub(crate) fn remove(&self, seq: PinSeq) {
         self.0.lock().remove(seq.0);
+    }
+
+    pub(crate) fn remove_all(&self, seqs: &RoaringTreemap) {
+        *self.0.lock() -= seqs;
     }
 
     pub(super) fn load(&self, saved: &[u8]) {

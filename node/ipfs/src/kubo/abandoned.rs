@@ -192,3 +192,30 @@ impl Kubo {
         Ok(Some(tags.filter_map(|tag| tag.parse().ok()).collect()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ipfs_cluster_runtime::env::{Addr, real};
+    use tokio::{io::AsyncReadExt, net::TcpListener};
+
+    use super::*;
+    use crate::{IpfsNode, kubo::KuboTimeouts};
+
+    #[tokio::test]
+    async fn dropped_request_resets_its_connection() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = Addr::Tcp("127.0.0.1".into(), listener.local_addr().unwrap().port());
+        let kubo = Kubo::new(addr, &real::env(), KuboTimeouts::default());
+        let arrival = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            stream
+        };
+        let mut stream = tokio::select! {
+            result = kubo.version() => panic!("{result:?}"),
+            stream = arrival => stream,
+        };
+        let end = stream.read_to_end(&mut Vec::new()).await;
+        assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
+    }
+}

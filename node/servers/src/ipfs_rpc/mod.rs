@@ -204,11 +204,14 @@ async fn run(
     let tenant = cluster.filter(|cluster| cluster.is_limited());
     match (&command.run, node, tenant) {
         (Run::Content(run), _, Some(cluster)) => {
-            run(Content::of_tenant(cluster, &request).await?, request).await
+            Content::of_tenant(cluster, &request)
+                .await?
+                .run(*run, request)
+                .await
         }
         (Run::Content(run), Some(node), None) => {
             let (blocks, denylist) = (request.block_source(&node), node.denylist().clone());
-            run(Content { blocks, denylist }, request).await
+            Content { blocks, denylist }.run(*run, request).await
         }
         (Run::Node(run), Some(node), None) => run(node, request).await,
         (Run::Files, ..) => Err(files::only_in_proxy()),
@@ -224,6 +227,13 @@ async fn run(
 }
 
 impl Content {
+    async fn run(self, handler: Handler<Self>, request: IpfsRequest) -> Result<Response, ApiError> {
+        if request.arguments.len() > 1 {
+            self.blocks.set_unrelated();
+        }
+        handler(self, request).await
+    }
+
     async fn of_tenant(cluster: &Cluster, request: &IpfsRequest) -> Result<Self, ApiError> {
         let blocks = cluster.content_source(&request.path()?).await?;
         for argument in request.arguments.iter().skip(1) {

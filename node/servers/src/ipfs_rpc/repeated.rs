@@ -59,6 +59,10 @@ impl BlockSource for WatchedBlocks {
         self.kubo.get(cid).await.inspect_err(|e| self.watch(e))
     }
 
+    fn set_unrelated(&self) {
+        self.kubo.set_unrelated();
+    }
+
     async fn resolve(&self, path: &str) -> Result<Cid, IpfsError> {
         self.kubo.resolve(path).await.inspect_err(|e| self.watch(e))
     }
@@ -142,6 +146,8 @@ impl RepeatedRead {
             self.request.arguments = vec![last.to_string()];
         }
         let denylist = Denylist::default();
-        (self.run)(Content { blocks, denylist }, self.request).await
+        Content { blocks, denylist }
+            .run(self.run, self.request)
+            .await
     }
 }

@@ -1,6 +1,9 @@
 //! Garbage collection and size of the members' IPFS repositories.
 
-use std::sync::atomic::Ordering;
+use std::{
+    fmt::Display,
+    sync::{Arc, atomic::Ordering},
+};
 
 use futures::{StreamExt, TryStreamExt};
 use ipfs_cluster_ipfs::{GcEvent, IpfsError, IpfsStream, RepoStat};
@@ -8,14 +11,18 @@ use ipfs_cluster_protocol::{
     api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
     codec,
     limits::FRAME_BYTES_MAX,
-    pin::{PinMode, PinSpec},
+    pin::PinSpec,
     rpc::{RpcRequest, RpcResponse},
     state::{PinSet, query},
 };
+use parking_lot::Mutex;
+use roaring::RoaringTreemap;
 use tokio::time::{Duration, Instant, sleep};
 
 use crate::cluster::{
-    Cluster, ClusterError, collection::Endangered, leader::last_copies::had_content,
+    Cluster, ClusterError,
+    collection::{Endangered, relies_on_links},
+    leader::last_copies::had_content,
     rpc::call_error,
 };
 
@@ -38,6 +45,16 @@ struct NeededPin {
 }
 
 impl NeededPin {
+    fn needs_all_links(&self) -> bool {
+        self.may_be_last_copy && relies_on_links(&self.spec)
+    }
+
+    fn lost_link(&self, error: &dyn Display) -> ClusterError {
+        self.refusal(&format!(
+            "no link reaches the blocks below an unreadable one: {error}"
+        ))
+    }
+
     fn refusal(&self, cause: &str) -> ClusterError {
         let cid = self.spec.cid;
         let content = match self.is_interrupted {
@@ -84,7 +101,10 @@ impl Cluster {
     }
 
     /// Starts a collection that spares the content which the IPFS node has without a pin and must keep.
-    async fn start_collection(&self) -> Result<IpfsStream<GcEvent>, ClusterError> {
+    async fn start_collection(
+        &self,
+        released: Arc<Mutex<RoaringTreemap>>,
+    ) -> Result<IpfsStream<GcEvent>, ClusterError> {
         let ipfs = &self.0.ipfs;
         // The embedded node spares such blocks itself.
         if ipfs.has_member_source() {
@@ -92,7 +112,7 @@ impl Cluster {
         }
         // Kubo that does not respond would seem to have all blocks.
         ipfs.version().await?;
-        let mut needed = self.needed_pins().await?;
+        let mut needed = self.needed_pins(released).await?;
         let Some(first) = needed.first().cloned() else {
             return Ok(ipfs.repo_gc().await?);
         };
@@ -101,17 +121,13 @@ impl Cluster {
             return Err(first.refusal(&cause));
         }
         let pins = Vec::from_iter(needed.iter().map(|pin| (pin.spec.cid, pin.spec.mode)));
-        needed.retain(|pin| pin.may_be_last_copy && pin.spec.mode == PinMode::Recursive);
+        needed.retain(NeededPin::needs_all_links);
         for pin in needed {
             match ipfs.stored_blocks().check_complete(&pin.spec).await {
                 Ok(()) => {}
                 Err(error @ IpfsError::Unreachable(_)) => return Err(error.into()),
                 Err(_) if pin.is_interrupted && self.is_stored_elsewhere(&pin.spec).await? => {}
-                Err(error) => {
-                    let cause =
-                        format!("no link reaches the blocks below an unreadable one: {error}");
-                    return Err(pin.refusal(&cause));
-                }
+                Err(error) => return Err(pin.lost_link(&error)),
             }
         }
         match ipfs.repo_gc_sparing(&pins).await {
@@ -121,24 +137,27 @@ impl Cluster {
     }
 
     /// Returns the needed pins, or more than [`SPARED_PINS_MAX`] of them.
-    async fn needed_pins(&self) -> Result<Vec<NeededPin>, ClusterError> {
+    async fn needed_pins(
+        &self,
+        released: Arc<Mutex<RoaringTreemap>>,
+    ) -> Result<Vec<NeededPin>, ClusterError> {
         let mut needed = Vec::new();
         for spec in self.interrupted_pins().await? {
-            let may_be_last_copy = had_content(&spec, false);
-            // Such a pin has no holders, so any member may have lost its root.
-            if !self.0.ipfs.lacks_block(spec.cid).await
-                || may_be_last_copy
-                    && spec.mode == PinMode::Recursive
-                    && !self.is_stored_elsewhere(&spec).await?
-            {
-                needed.push(NeededPin {
-                    is_interrupted: true,
-                    may_be_last_copy,
-                    spec,
-                });
+            let pin = NeededPin {
+                is_interrupted: true,
+                may_be_last_copy: had_content(&spec, false),
+                spec,
+            };
+            if !self.0.ipfs.lacks_block(pin.spec.cid).await {
+                needed.push(pin);
+            } else if pin.needs_all_links() && !self.is_stored_elsewhere(&pin.spec).await? {
+                // Such a pin has no holders, so any member may have lost its root.
+                return Err(
+                    pin.lost_link(&"the root is missing, and no running peer has all blocks")
+                );
             }
         }
-        let mut endangered = self.endangered_pins().take(SPARED_PINS_MAX + 1);
+        let mut endangered = self.endangered_pins(released).take(SPARED_PINS_MAX + 1);
         while let Some(Endangered { pin, is_elsewhere }) = endangered.try_next().await? {
             needed.push(NeededPin {
                 is_interrupted: false,
@@ -183,7 +202,8 @@ impl Cluster {
     pub(crate) async fn local_repo_gc(&self) -> Result<RepoGcPeer, ClusterError> {
         self.wait_for_unpins().await?;
         let before = self.embedded_bytes().await;
-        let mut collected = self.start_collection().await?;
+        let released = Arc::default();
+        let mut collected = self.start_collection(Arc::clone(&released)).await?;
         let mut own = RepoGcPeer {
             peer: self.0.local_peer.clone(),
             peername: self.0.settings.peer_name.clone(),
@@ -218,6 +238,9 @@ impl Cluster {
             } else {
                 own.removed_blocks = Some(removed);
             }
+        }
+        if own.error.is_empty() {
+            self.ledger().pinned_once.remove_all(&released.lock());
         }
         let sizes = before.zip(self.embedded_bytes().await);
         let freed = sizes.map(|(before, after)| before.saturating_sub(after));

@@ -483,6 +483,13 @@ impl Reconciler {
     /// Sets the phase in the status table. After a failure, the table also has the number of
     /// failures and the last error.
     fn set_phase(&self, seq: PinSeq, phase: PinPhase) {
+        // A new attempt must not hide a loss from the overview.
+        if matches!(phase, PinPhase::PinQueued | PinPhase::Pinning)
+            && (self.lost_pins.contains(seq.0) || self.context.ledger.is_damaged(seq))
+        {
+            let tables = &self.context.parts.tables;
+            return tables.set_phase(seq, PinPhase::UnexpectedlyUnpinned, None);
+        }
         let attempts = self.tasks.get(&seq).map_or(0, |task| task.failures);
         let info = (attempts > 0).then(|| AttemptInfo {
             error: self.shown_attempt(seq).unwrap_or_default().error,

@@ -71,6 +71,8 @@ async fn incomplete_pins_are_errors_until_fetched_again() {
     let attempts = peer.tracker.attempts(peer.seq(1).await).await.unwrap();
     assert!(attempts.failed > 1, "{attempts:?}");
     assert!(!peer.node.is_damage_checked());
+    assert!(peer.tracker.recover(cid(1)).await);
+    assert_eq!(peer.phase(1).await, Some(PinPhase::UnexpectedlyUnpinned));
     for n in [1, 300] {
         peer.node.set_refused(cid(n), false);
         peer.until_phase(n, PinPhase::Pinned).await;
