@@ -296,7 +296,7 @@ pub(crate) fn read_without_leaf() {
                 nodes[0].run(&["pin", "rm", &folder]);
             }
             let found = async {
-                for cid in [&folder].into_iter().chain(keeps_pin.then_some(&other)) {
+                for cid in [&folder, &other] {
                     cluster
                         .wait_for_status(0, cid, "unexpectedly_unpinned", 1)
                         .await;

@@ -330,6 +330,7 @@ impl JobContext {
             return owned_pins_failed(PinPhase::PinError, &e);
         }
         self.show_attempt(job.seq, PinPhase::Pinning);
+        job.received.fetches.store(true, Ordering::Relaxed);
         let ipfs = &self.parts.ipfs;
         let origins = Origins::new(&**ipfs, &self.gateways, spec.cid, &spec.origins);
         let pinned = self.fetch_and_copy(&job, spec, mode, &origins);
@@ -349,6 +350,7 @@ impl JobContext {
             _ = self.wait_for_rivals(&job) => stalled(),
             () = self.wait_for_preemption(job.failures, &job.received) => stalled(),
         };
+        job.received.fetches.store(false, Ordering::Relaxed);
         let Err(e) = result else {
             let bytes = job.received.bytes();
             if bytes > 0 && spec.needs_size() {

@@ -23,6 +23,8 @@ pub(super) struct ReceivedContent {
     pub(super) bytes: AtomicU64,
     /// Whether the job has ended its search, and waits for a worker.
     pub(super) waits: AtomicBool,
+    /// Whether the job fetches blocks, instead of hashing the stored ones.
+    pub(super) fetches: AtomicBool,
     /// Whether a request has succeeded, so that further ones only walk the same blocks again.
     is_whole: AtomicBool,
     repetitions: Notify,

@@ -48,6 +48,8 @@ type Found = Result<Option<String>, IpfsError>;
 #[derive(Debug)]
 struct Check {
     started_at: Instant,
+    /// Whether a missing block has started the check.
+    lacks_block: bool,
     result: watch::Receiver<Option<Found>>,
     _task: JoinSet<()>,
 }
@@ -192,18 +194,15 @@ impl Cluster {
 
     /// Starts to check a copy with the status "pinned" if the IPFS node lacks a block that may belong to it.
     pub(crate) async fn check_copy_without(&self, pin: Pin, block: Cid) {
-        let (ipfs, ledger, cid) = (self.ipfs(), self.ledger(), pin.spec.cid);
+        let (ipfs, cid) = (self.ipfs(), pin.spec.cid);
         let is_shown = || self.own_phase(pin.seq) == Some(PinPhase::Pinned);
         if !(is_shown() && ipfs.lacks_block(block).await && is_shown()) {
             return;
         }
-        // A repeated report must not void the hash that the first one has started.
-        if ledger.is_hashed(pin.seq, None) {
-            ledger.forget_hash(pin.seq);
-        }
-        match ipfs.pin_mode(cid).await {
-            Ok(None) => _ = self.tracker().recover(cid).await,
-            _ => drop(self.start_check(pin, CLIENT_CHECKS_MAX)),
+        if ipfs.pin_mode(cid).await != Ok(None) {
+            self.start_check(pin, CLIENT_CHECKS_MAX, true);
+        } else if self.tracker().recover(cid).await {
+            self.verifier().passes.set_suspect();
         }
     }
 
@@ -232,7 +231,7 @@ impl Cluster {
         since: Option<Instant>,
         checks_max: usize,
     ) -> Option<Found> {
-        let (started_at, mut result) = self.start_check(pin, checks_max)?;
+        let (started_at, mut result) = self.start_check(pin, checks_max, false)?;
         let ended = timeout_at(
             started_at + RESULT_TIMEOUT,
             result.wait_for(Option::is_some),
@@ -245,11 +244,17 @@ impl Cluster {
         &self,
         pin: Pin,
         checks_max: usize,
+        lacks_block: bool,
     ) -> Option<(Instant, watch::Receiver<Option<Found>>)> {
         let mut checks = self.verifier().checks.0.lock();
         let checks = checks.as_mut()?;
         let keeps_failed = checks.len() < FAILED_CHECKS_MAX;
         checks.retain(|_, check| check.is_running() || (keeps_failed && check.has_failed()));
+        // Another check may have passed the block before its loss.
+        if lacks_block && !checks.get(&pin.seq).is_some_and(|check| check.lacks_block) {
+            checks.remove(&pin.seq);
+            self.ledger().forget_hash(pin.seq);
+        }
         let running = checks.values().filter(|check| check.is_running()).count();
         if running >= checks_max && !checks.contains_key(&pin.seq) {
             return None;
@@ -262,6 +267,7 @@ impl Cluster {
             });
             Check {
                 started_at: Instant::now(),
+                lacks_block,
                 result,
                 _task: task,
             }

@@ -214,12 +214,9 @@ impl Reconciler {
             self.cancel(seq);
             self.set_phase(seq, PinPhase::Pinned);
         } else if !self.is_in_progress(seq, goal) {
-            let phase = if is_lost {
-                PinPhase::UnexpectedlyUnpinned
-            } else if is_pinned && needs_size && !is_suspect {
-                PinPhase::Pinned
-            } else {
-                PinPhase::PinQueued
+            let phase = match is_pinned && needs_size && !is_suspect {
+                true => PinPhase::Pinned,
+                false => PinPhase::PinQueued,
             };
             self.schedule(seq, goal, kind, phase);
             if self.context.parts.ipfs.must_fetch(&spec.cid) {
@@ -310,6 +307,10 @@ impl Reconciler {
             self.set_phase(seq, kind.queued_phase());
             self.enqueue(seq, kind);
         }
+        // A lost copy keeps its phase. With its failures, clients would not wait for this attempt.
+        if let Some(lost @ PinPhase::UnexpectedlyUnpinned) = self.phase(seq) {
+            self.context.parts.tables.set_phase(seq, lost, None);
+        }
     }
 
     fn enqueue(&mut self, seq: PinSeq, kind: JobKind) {
@@ -395,10 +396,7 @@ impl Reconciler {
                 if shown == Some(PinPhase::UnexpectedlyUnpinned) {
                     self.lost_pins.insert(seq.0);
                 }
-                let phase = match phase {
-                    PinPhase::PinQueued | PinPhase::PinError if self.lost_pins.contains(seq.0) => {
-                        PinPhase::UnexpectedlyUnpinned
-                    }
+                let phase = match self.visible_phase(seq, phase) {
                     PinPhase::PinQueued if shown == Some(PinPhase::PinError) => PinPhase::PinError,
                     phase => phase,
                 };
@@ -480,16 +478,20 @@ impl Reconciler {
         self.queue.retry(seq, kind, attempts, self.now_ms(), jitter);
     }
 
+    /// Returns the phase for the status table. A new attempt must not hide a loss from the overview.
+    fn visible_phase(&self, seq: PinSeq, phase: PinPhase) -> PinPhase {
+        use PinPhase::{PinError, PinQueued, Pinning, UnexpectedlyUnpinned};
+        let is_lost = || self.lost_pins.contains(seq.0) || self.context.ledger.is_damaged(seq);
+        match phase {
+            PinQueued | Pinning | PinError if is_lost() => UnexpectedlyUnpinned,
+            phase => phase,
+        }
+    }
+
     /// Sets the phase in the status table. After a failure, the table also has the number of
     /// failures and the last error.
     fn set_phase(&self, seq: PinSeq, phase: PinPhase) {
-        // A new attempt must not hide a loss from the overview.
-        if matches!(phase, PinPhase::PinQueued | PinPhase::Pinning)
-            && (self.lost_pins.contains(seq.0) || self.context.ledger.is_damaged(seq))
-        {
-            let tables = &self.context.parts.tables;
-            return tables.set_phase(seq, PinPhase::UnexpectedlyUnpinned, None);
-        }
+        let phase = self.visible_phase(seq, phase);
         let attempts = self.tasks.get(&seq).map_or(0, |task| task.failures);
         let info = (attempts > 0).then(|| AttemptInfo {
             error: self.shown_attempt(seq).unwrap_or_default().error,

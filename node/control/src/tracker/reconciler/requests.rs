@@ -130,8 +130,16 @@ impl Reconciler {
             .is_some_and(|scan| scan.rebuilds_table && !scan.changed_pins.contains(seq.0));
         let former = Some(tables.read(|all| all.as_of(&self.context.parts.local_peer)));
         let former = former.filter(|rev| awaits_scan && rev.0 > 0);
+        // An upload must be able to tell a search of Kubo from the hash of a lost copy.
+        let searches = !self.context.parts.ipfs.has_member_source()
+            && running
+                .and(received)
+                .is_some_and(|r| r.fetches.load(Ordering::Relaxed));
         PinAttempts {
-            phase: shown.as_ref().map(|(phase, _)| *phase),
+            phase: shown.as_ref().map(|(phase, _)| match phase {
+                PinPhase::UnexpectedlyUnpinned if searches => PinPhase::Pinning,
+                phase => *phase,
+            }),
             as_of: former.or(Some(self.processed_rev)),
             running_ms: running.map(|job| millis(job.started_at.elapsed())),
             failed: task.map_or_else(|| info.map_or(0, |info| info.attempts), |t| t.failures),
