@@ -263,7 +263,7 @@ pub(crate) fn collect_with_interrupted_pin() {
     });
 }
 
-/// Two pins share the leaf. A read or a backup of one of them ends the status "pinned" of both.
+/// Two pins share the leaf. A read or a backup of one of them ends the status "pinned" of both. The loss of a pin concerns only that one.
 pub(crate) fn read_without_leaf() {
     run_test(async {
         for (reader, is_backup, keeps_pin) in [
@@ -296,7 +296,7 @@ pub(crate) fn read_without_leaf() {
                 nodes[0].run(&["pin", "rm", &folder]);
             }
             let found = async {
-                for cid in [&folder, &other] {
+                for cid in [&folder].into_iter().chain(keeps_pin.then_some(&other)) {
                     cluster
                         .wait_for_status(0, cid, "unexpectedly_unpinned", 1)
                         .await;

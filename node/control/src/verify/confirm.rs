@@ -199,10 +199,10 @@ impl Cluster {
         if !(is_shown() && ipfs.lacks_block(block).await && is_shown()) {
             return;
         }
-        if ipfs.pin_mode(cid).await != Ok(None) {
+        if ipfs.pin_mode(cid).await == Ok(None) {
+            self.tracker().recover(cid).await;
+        } else {
             self.start_check(pin, CLIENT_CHECKS_MAX, true);
-        } else if self.tracker().recover(cid).await {
-            self.verifier().passes.set_suspect();
         }
     }
 
@@ -250,13 +250,14 @@ impl Cluster {
         let checks = checks.as_mut()?;
         let keeps_failed = checks.len() < FAILED_CHECKS_MAX;
         checks.retain(|_, check| check.is_running() || (keeps_failed && check.has_failed()));
+        let running = checks.values().filter(|check| check.is_running()).count();
+        let has_place = running < checks_max || checks.contains_key(&pin.seq);
         // Another check may have passed the block before its loss.
         if lacks_block && !checks.get(&pin.seq).is_some_and(|check| check.lacks_block) {
             checks.remove(&pin.seq);
             self.ledger().forget_hash(pin.seq);
         }
-        let running = checks.values().filter(|check| check.is_running()).count();
-        if running >= checks_max && !checks.contains_key(&pin.seq) {
+        if !has_place {
             return None;
         }
         let check = checks.entry(pin.seq).or_insert_with(|| {

@@ -130,7 +130,8 @@ impl Reconciler {
             .is_some_and(|scan| scan.rebuilds_table && !scan.changed_pins.contains(seq.0));
         let former = Some(tables.read(|all| all.as_of(&self.context.parts.local_peer)));
         let former = former.filter(|rev| awaits_scan && rev.0 > 0);
-        // An upload must be able to tell a search of Kubo from the hash of a lost copy.
+        // An upload must be able to tell a search of Kubo from the hash of a lost copy. The embedded node
+        // hashes during its fetch.
         let searches = !self.context.parts.ipfs.has_member_source()
             && running
                 .and(received)
