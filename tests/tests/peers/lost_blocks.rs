@@ -9,7 +9,8 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use ipfs_cluster_tests::{
-    Cluster, Peer, Setup, corrupt::flip_stored_bit, random_bytes, run_test, wait_until,
+    Cluster, Peer, Setup, binary::run_ctl, corrupt::flip_stored_bit, random_bytes, run_test,
+    wait_until,
 };
 
 use crate::kubo::KuboDaemon;
@@ -263,14 +264,16 @@ pub(crate) fn collect_with_interrupted_pin() {
     });
 }
 
-/// Two pins share the leaf. A read or a backup of one of them ends the status "pinned" of both. The loss of a pin concerns only that one.
+/// Two pins share the leaf. Each command ends the status "pinned" of both. The loss of a pin concerns only that one.
 pub(crate) fn read_without_leaf() {
     run_test(async {
-        for (reader, is_backup, keeps_pin) in [
-            (0, false, true),
-            (1, false, true),
-            (1, true, true),
-            (0, false, false),
+        for (reader, command, keeps_pin) in [
+            (0, "cat", true),
+            (0, "cat", false),
+            (1, "cat", true),
+            (1, "get", true),
+            (1, "backup", true),
+            (0, "gc", true),
         ] {
             let nodes = [KuboDaemon::offline()];
             let cluster = start(2, &nodes).await;
@@ -295,29 +298,30 @@ pub(crate) fn read_without_leaf() {
             if !keeps_pin {
                 nodes[0].run(&["pin", "rm", &folder]);
             }
-            let found = async {
-                for cid in [&folder].into_iter().chain(keeps_pin.then_some(&other)) {
-                    cluster
-                        .wait_for_status(0, cid, "unexpectedly_unpinned", 1)
-                        .await;
-                }
+            let (file, output) = (format!("{folder}/file"), format!("{path}-output"));
+            let arguments: &[&str] = match command {
+                "cat" => &["cat", &file],
+                "get" => &["get", "-o", &output, &folder],
+                "backup" => &["backup", "--content", &output, &folder],
+                _ => &["ipfs", "gc", "--local"],
             };
-            if is_backup {
-                let backup = holder.dir.join("backup");
-                let backup = ["backup", "--content", backup.to_str().unwrap(), &folder];
-                assert_eq!(reader.ctl(&backup).0, 4);
-                found.await;
-                continue;
+            let rest = reader.addresses().rest[0].clone();
+            let arguments = Vec::from_iter(arguments.iter().map(ToString::to_string));
+            // A read searches until its peer ends.
+            let ctl = std::thread::spawn(move || {
+                run_ctl(&rest, &Vec::from_iter(arguments.iter().map(String::as_str)))
+            });
+            for cid in [&folder].into_iter().chain(keeps_pin.then_some(&other)) {
+                cluster
+                    .wait_for_status(0, cid, "unexpectedly_unpinned", 1)
+                    .await;
             }
-            let read = async {
-                let path = format!("/ipfs/cat?arg=/ipfs/{folder}/file");
-                let _incomplete = reader.request("GET", &path).await;
-                std::future::pending().await
-            };
-            tokio::select! {
-                () = read => {}
-                () = found => {}
-            }
+            let _running = ["backup", "gc"].contains(&command).then_some(cluster);
+            let (code, _, err) = ctl.join().unwrap();
+            assert!(
+                code != 0 && (code == 4) == (command == "backup"),
+                "{command}: {code} {err}"
+            );
         }
     });
 }

@@ -242,7 +242,7 @@ const TESTS: &[(&str, &str, fn())] = &[
         lost_blocks::back_up_without_root,
     ),
     (
-        "read_or_backup_reveals_a_leaf_that_kubo_has_lost",
+        "read_backup_or_collection_reveals_a_leaf_that_kubo_has_lost",
         KUBO,
         lost_blocks::read_without_leaf,
     ),

@@ -251,13 +251,13 @@ impl Cluster {
         let keeps_failed = checks.len() < FAILED_CHECKS_MAX;
         checks.retain(|_, check| check.is_running() || (keeps_failed && check.has_failed()));
         let running = checks.values().filter(|check| check.is_running()).count();
-        let has_place = running < checks_max || checks.contains_key(&pin.seq);
+        let has_place = running < checks_max || checks.get(&pin.seq).is_some_and(Check::is_running);
         // Another check may have passed the block before its loss.
         if lacks_block && !checks.get(&pin.seq).is_some_and(|check| check.lacks_block) {
             checks.remove(&pin.seq);
             self.ledger().forget_hash(pin.seq);
         }
-        if !has_place {
+        if !has_place && !checks.contains_key(&pin.seq) {
             return None;
         }
         let check = checks.entry(pin.seq).or_insert_with(|| {

@@ -20,7 +20,11 @@ mod repairs;
 mod selection;
 mod suspects;
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
 use ipfs_cluster_runtime::env::Env;
@@ -68,6 +72,17 @@ impl Settings {
 pub(crate) struct Verifier {
     checks: confirm::RunningChecks,
     pub(crate) passes: passes::Passes,
+    /// Whether Kubo has aborted the last collection.
+    has_aborted: AtomicBool,
+}
+
+impl Verifier {
+    /// Kubo aborts each collection while any pin lacks a block. The first of these schedules a pass.
+    pub(crate) fn record_collection(&self, is_aborted: bool) {
+        if !self.has_aborted.swap(is_aborted, Ordering::Relaxed) && is_aborted {
+            self.passes.set_suspect();
+        }
+    }
 }
 
 /// Runs the passes and sends the events until the peer stops. Starts after the recovery.
