@@ -20,14 +20,11 @@ mod repairs;
 mod selection;
 mod suspects;
 
-use std::{
-    path::PathBuf,
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
-};
+use std::{path::PathBuf, time::Duration};
 
 use futures::future::BoxFuture;
 use ipfs_cluster_runtime::env::Env;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::cluster::Cluster;
@@ -72,15 +69,18 @@ impl Settings {
 pub(crate) struct Verifier {
     checks: confirm::RunningChecks,
     pub(crate) passes: passes::Passes,
-    /// Whether Kubo has aborted the last collection.
-    has_aborted: AtomicBool,
+    /// Number of the repaired copies at the last collection, if Kubo has aborted it.
+    aborted_at: Mutex<Option<u64>>,
 }
 
-impl Verifier {
-    /// Kubo aborts each collection while any pin lacks a block. The first of these schedules a pass.
+impl Cluster {
+    /// Kubo aborts each collection while any pin lacks a block. The first of these schedules a pass, also after a repair.
     pub(crate) fn record_collection(&self, is_aborted: bool) {
-        if !self.has_aborted.swap(is_aborted, Ordering::Relaxed) && is_aborted {
-            self.passes.set_suspect();
+        let [[_, repaired], _] = self.ledger().damage_counts();
+        let (verifier, now) = (self.verifier(), is_aborted.then_some(repaired));
+        let before = std::mem::replace(&mut *verifier.aborted_at.lock(), now);
+        if is_aborted && before != now {
+            verifier.passes.set_suspect();
         }
     }
 }

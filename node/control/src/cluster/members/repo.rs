@@ -225,7 +225,7 @@ impl Cluster {
                 // The stream ends, but the removed blocks are known.
                 Err(error) => {
                     if matches!(error, IpfsError::Rejected(_)) && !self.0.ipfs.has_member_source() {
-                        self.verifier().record_collection(true);
+                        self.record_collection(true);
                     }
                     own.error = error.to_string();
                     continue;
@@ -243,7 +243,7 @@ impl Cluster {
             }
         }
         if own.error.is_empty() {
-            self.verifier().record_collection(false);
+            self.record_collection(false);
             self.ledger().pinned_once.remove_all(&released.lock());
         }
         let sizes = before.zip(self.embedded_bytes().await);
