@@ -1,4 +1,4 @@
-//! Collections, reads and backups after Kubo has lost a pin or one of its blocks.
+//! Collections, reads, backups and fetches after Kubo has lost a pin or one of its blocks.
 
 use std::{fs, future::ready, slice::from_ref, time::Duration};
 
@@ -322,6 +322,38 @@ pub(crate) fn read_without_leaf() {
                 code != 0 && (code == 4) == (command == "backup"),
                 "{command}: {code} {err}"
             );
+        }
+    });
+}
+
+/// Another peer cannot fetch the only copy, for a move or as a further copy.
+pub(crate) fn fetch_without_leaf() {
+    run_test(async {
+        for (replication, is_corrupt) in [("--replication=1", false), ("--replication=2", true)] {
+            let kubo = KuboDaemon::offline();
+            let setup = Setup::with_peers(2)
+                .with_ipfs_node(0, &format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port()))
+                .with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "2s");
+            let cluster = Cluster::start(setup).await;
+            let (holder, other) = (&cluster.peers[0], &cluster.peers[1]);
+            let (path, data) = write_file(holder);
+            let cid = kubo.run(&["add", "-Q", &path]);
+            let pin = |peer: &Peer, options: &[&str]| {
+                let command = ["pin", "add", "--allocations", &peer.name, &cid];
+                assert_eq!(peer.ctl(&[&command, options].concat()).0, 0);
+            };
+            pin(holder, &["--replication=1", "--wait"]);
+            // No later verification of all copies is due.
+            assert_eq!(holder.ctl(&["verify", "--wait"]).0, 0);
+            if is_corrupt {
+                flip_stored_bit(&kubo.repo().join("blocks"), &data[300_000..300_032]);
+            } else {
+                delete_block_file(&kubo, &data[300_000..300_032]);
+            }
+            pin(other, &[replication]);
+            cluster
+                .wait_for_status(1, &cid, "unexpectedly_unpinned", 1)
+                .await;
         }
     });
 }

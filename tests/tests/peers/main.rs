@@ -247,6 +247,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         lost_blocks::read_without_leaf,
     ),
     (
+        "failed_fetch_reveals_a_leaf_that_kubo_has_lost",
+        KUBO,
+        lost_blocks::fetch_without_leaf,
+    ),
+    (
         "collection_of_kubo_keeps_a_lost_copy_next_to_a_damaged_one",
         KUBO,
         lost_blocks::collect_next_to_damaged_copy,

@@ -1,4 +1,4 @@
-//! Hashes single copies: before the leader releases another copy, for `recover CID`, and if a block is missing.
+//! Hashes single copies: before the leader releases another copy, for `recover CID`, and if a block may be missing.
 //!
 //! A large copy takes longer than its callers wait. The check continues in the background, and
 //! records its result in the ledger.
@@ -203,6 +203,20 @@ impl Cluster {
             self.tracker().recover(cid).await;
         } else {
             self.start_check(pin, CLIENT_CHECKS_MAX, true);
+        }
+    }
+
+    /// Hashes a copy, or joins its running check. Returns `false` if the check has no place or is replaced.
+    ///
+    /// # Errors
+    /// Returns an error if the IPFS node does not respond.
+    pub(super) async fn wait_for_check(&self, pin: Pin) -> Result<bool, IpfsError> {
+        let Some((_, mut result)) = self.start_check(pin, CLIENT_CHECKS_MAX, false) else {
+            return Ok(false);
+        };
+        match result.wait_for(Option::is_some).await.as_deref() {
+            Ok(Some(Err(e @ IpfsError::Unreachable(_)))) => Err(e.clone()),
+            ended => Ok(ended.is_ok()),
         }
     }
 

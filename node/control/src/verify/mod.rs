@@ -12,6 +12,7 @@
 mod confirm;
 mod corrupt;
 mod events;
+mod failed_fetches;
 mod ledger;
 mod pass;
 mod passes;
@@ -74,7 +75,8 @@ pub(crate) struct Verifier {
 }
 
 impl Cluster {
-    /// Kubo aborts each collection while any pin lacks a block. The first of these schedules a pass, also after a repair.
+    /// Schedules a pass if Kubo has aborted a collection, which it does while any pin lacks a block.
+    /// Further aborts schedule none until a copy is repaired or a collection succeeds.
     pub(crate) fn record_collection(&self, is_aborted: bool) {
         let [[_, repaired], _] = self.ledger().damage_counts();
         let (verifier, now) = (self.verifier(), is_aborted.then_some(repaired));
@@ -104,6 +106,7 @@ pub async fn load(cluster: Cluster, settings: Settings, env: Env) -> BoxFuture<'
             events::follow_blocks(&cluster, searches),
             corrupt::ask_members(&cluster, searched),
             corrupt::follow(&cluster),
+            failed_fetches::follow(&cluster),
             events::distribute(&cluster),
         );
     })

@@ -292,13 +292,7 @@ impl Run<'_> {
     /// Waits while the repair is paused.
     async fn wait_for_repair(&self) -> Result<(), ClusterError> {
         let mut was_paused = false;
-        while self
-            .cluster
-            .read_state(StateHeader::load)
-            .await?
-            .repair_paused_until
-            > Some(wall_clock())
-        {
+        while is_repair_paused(self.cluster).await? {
             was_paused = true;
             self.pass.set_state(VerifyState::Paused, "");
             sleep(PAUSE_INTERVAL).await;
@@ -403,4 +397,10 @@ impl Run<'_> {
             false => 0,
         }
     }
+}
+
+/// Returns whether an operator has paused the repair.
+pub(super) async fn is_repair_paused(cluster: &Cluster) -> Result<bool, ClusterError> {
+    let header = cluster.read_state(StateHeader::load).await?;
+    Ok(header.repair_paused_until > Some(wall_clock()))
 }
