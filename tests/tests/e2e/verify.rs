@@ -43,13 +43,6 @@ fn copies(whole: u64, repaired: u64, damaged: u64) -> Value {
     json!({"whole": whole, "repaired": repaired, "damaged": damaged, "unread": 0, "pending": 0})
 }
 
-async fn metric(peer: &Peer, name: &str) -> u64 {
-    let text = peer.request("GET", "/metrics").await.unwrap().text();
-    let value = text.lines().find_map(|line| line.strip_prefix(name));
-    let value = value.unwrap_or_else(|| panic!("no {name} in {text}"));
-    value.trim().parse().unwrap()
-}
-
 #[test]
 fn drain_repairs_remaining_copy_before_release() {
     run_test(async {
@@ -73,7 +66,9 @@ fn moved_copy_is_not_read_again() {
         let drained = cluster.peers[0].ctl(&["peers", "drain", &id(&cluster, 0), "--wait"]);
         assert_eq!(drained.0, 0, "{drained:?}");
         blocks::verify_dag(&blocks::ipfs_dir(&cluster.peers[1].dir), &cid).unwrap();
-        let hashed = metric(&cluster.peers[1], "ipfscluster_hashed_bytes_total").await;
+        let hashed = cluster.peers[1]
+            .metric("ipfscluster_hashed_bytes_total")
+            .await;
         assert_eq!(hashed, 0);
     });
 }
@@ -132,7 +127,7 @@ fn update_hashes_only_the_difference() {
         replace_pin(peer, &old, &new).await;
         wait_for_owners(peer, &old, "").await;
         for peer in &cluster.peers {
-            assert_eq!(metric(peer, "ipfscluster_hashed_bytes_total").await, 0);
+            assert_eq!(peer.metric("ipfscluster_hashed_bytes_total").await, 0);
             blocks::verify_dag(&blocks::ipfs_dir(&peer.dir), &new).unwrap();
         }
     });
@@ -218,7 +213,7 @@ fn verify_repairs_and_reports_damage() {
         cluster.wait_for_status(0, &single, lost, 1).await;
         for (outcome, count) in [("found", 2), ("repaired", 1)] {
             let name = format!("ipfscluster_damaged_copies_total{{outcome=\"{outcome}\"}}");
-            assert_eq!(metric(second, &name).await, count, "{outcome}");
+            assert_eq!(second.metric(&name).await, count, "{outcome}");
         }
         assert_eq!(verify(first, &["--name", "none", "--wait"]).0, PROBLEM);
     });

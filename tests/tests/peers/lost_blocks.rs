@@ -326,23 +326,29 @@ pub(crate) fn read_without_leaf() {
     });
 }
 
+/// Starts a peer with Kubo, and one with an embedded node that soon gives up a fetch.
+async fn start_with_fetcher(kubo: &KuboDaemon) -> Cluster {
+    let setup = Setup::with_peers(2)
+        .with_ipfs_node(0, &format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port()))
+        .with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "2s");
+    Cluster::start(setup).await
+}
+
+fn pin_on(peer: &Peer, cid: &str, options: &[&str]) {
+    let command = ["pin", "add", "--allocations", &peer.name, cid];
+    assert_eq!(peer.ctl(&[&command, options].concat()).0, 0);
+}
+
 /// Another peer cannot fetch the only copy, for a move or as a further copy.
 pub(crate) fn fetch_without_leaf() {
     run_test(async {
         for (replication, is_corrupt) in [("--replication=1", false), ("--replication=2", true)] {
             let kubo = KuboDaemon::offline();
-            let setup = Setup::with_peers(2)
-                .with_ipfs_node(0, &format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port()))
-                .with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "2s");
-            let cluster = Cluster::start(setup).await;
+            let cluster = start_with_fetcher(&kubo).await;
             let (holder, other) = (&cluster.peers[0], &cluster.peers[1]);
             let (path, data) = write_file(holder);
             let cid = kubo.run(&["add", "-Q", &path]);
-            let pin = |peer: &Peer, options: &[&str]| {
-                let command = ["pin", "add", "--allocations", &peer.name, &cid];
-                assert_eq!(peer.ctl(&[&command, options].concat()).0, 0);
-            };
-            pin(holder, &["--replication=1", "--wait"]);
+            pin_on(holder, &cid, &["--replication=1", "--wait"]);
             // No later verification of all copies is due.
             assert_eq!(holder.ctl(&["verify", "--wait"]).0, 0);
             if is_corrupt {
@@ -350,10 +356,42 @@ pub(crate) fn fetch_without_leaf() {
             } else {
                 delete_block_file(&kubo, &data[300_000..300_032]);
             }
-            pin(other, &[replication]);
+            pin_on(other, &cid, &[replication]);
             cluster
                 .wait_for_status(1, &cid, "unexpectedly_unpinned", 1)
                 .await;
+        }
+    });
+}
+
+/// The other peer cannot connect to Kubo. A second hash of the first copy would precede the hash of the second one.
+pub(crate) fn fetch_without_connection() {
+    run_test(async {
+        let kubo = KuboDaemon::isolated();
+        let cluster = start_with_fetcher(&kubo).await;
+        let (holder, other) = (&cluster.peers[0], &cluster.peers[1]);
+        let hashed_bytes = || holder.metric("ipfscluster_hashed_bytes_total");
+        let files = [1_000, 100_000].map(|size| {
+            let path = holder.dir.join("file");
+            fs::write(&path, random_bytes(size)).unwrap();
+            let cid = kubo.run(&["add", "-Q", "--raw-leaves", path.to_str().unwrap()]);
+            pin_on(holder, &cid, &["--replication=1", "--wait"]);
+            (cid, size as u64)
+        });
+        assert_eq!(holder.ctl(&["verify", "--wait"]).0, 0);
+        let mut expected = hashed_bytes().await;
+        for (cid, size) in &files {
+            pin_on(other, cid, &["--replication=2"]);
+            expected += size;
+            let hashed = wait_until("hash of copy", Duration::from_secs(60), || async {
+                let hashed = hashed_bytes().await;
+                let error = format!("{hashed} of {expected} bytes");
+                (hashed >= expected).then_some(hashed).ok_or(error)
+            });
+            assert_eq!(hashed.await, expected);
+        }
+        for (cid, _) in &files {
+            cluster.wait_for_status(1, cid, "pinned", 1).await;
         }
     });
 }

@@ -252,6 +252,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         lost_blocks::fetch_without_leaf,
     ),
     (
+        "failed_fetch_lets_kubo_read_a_whole_copy_once",
+        KUBO,
+        lost_blocks::fetch_without_connection,
+    ),
+    (
         "collection_of_kubo_keeps_a_lost_copy_next_to_a_damaged_one",
         KUBO,
         lost_blocks::collect_next_to_damaged_copy,

@@ -206,18 +206,17 @@ impl Cluster {
         }
     }
 
-    /// Hashes a copy, or joins its running check. Returns `false` if the check has no place or is replaced.
-    ///
-    /// # Errors
-    /// Returns an error if the IPFS node does not respond.
-    pub(super) async fn wait_for_check(&self, pin: Pin) -> Result<bool, IpfsError> {
-        let Some((_, mut result)) = self.start_check(pin, CLIENT_CHECKS_MAX, false) else {
-            return Ok(false);
-        };
-        match result.wait_for(Option::is_some).await.as_deref() {
-            Ok(Some(Err(e @ IpfsError::Unreachable(_)))) => Err(e.clone()),
-            ended => Ok(ended.is_ok()),
+    /// Hashes a copy that another member fails to fetch, and waits for the end.
+    pub(super) async fn examine_for_fetch(&self, pin: Pin) -> Result<(), IpfsError> {
+        let (seq, cid) = (pin.seq, pin.spec.cid);
+        if self.ipfs().pin_mode(cid).await?.is_none() {
+            self.tracker().recover(cid).await;
+        } else if let Some((_, mut result)) = self.start_check(pin, CLIENT_CHECKS_MAX, false) {
+            // A read that ends with an error counts, too, because each repetition may end there.
+            self.ledger().set_examined(seq);
+            let _ = result.wait_for(Option::is_some).await;
         }
+        Ok(())
     }
 
     /// Returns the phase of a pin on this peer.

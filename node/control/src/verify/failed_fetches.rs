@@ -1,7 +1,7 @@
 //! Hashes the copies that other members fail to fetch, because Kubo does not tell that it lacks a wanted block.
 //!
-//! The cause can also be the network, and concern all pins. The peer therefore hashes one copy at a time, and each
-//! only once while its pin fails.
+//! The cause can also be the network, and concern all pins. The peer therefore hashes one copy at a time, and
+//! repeats that only after a change of the pin, after damage, or on the next day.
 
 use std::time::Duration;
 
@@ -15,47 +15,55 @@ use ipfs_cluster_protocol::{
 use roaring::RoaringTreemap;
 use tokio::time::sleep;
 
-use super::pass::is_repair_paused;
+use super::pass::{Throttle, is_repair_paused};
 use crate::cluster::{Cluster, ClusterError};
 
 /// Pause between two pages of failing pins.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Number of pauses in a day. The time of the hashes does not count, so huge copies leave the disk idle, too.
+const PAUSES_PER_DAY: u64 = 24 * 3600 / INTERVAL.as_secs();
 
 /// Follows the failing pins. Never returns.
-pub(super) async fn follow(cluster: &Cluster) {
-    let (mut hashed, mut unexamined) = (RoaringTreemap::new(), RoaringTreemap::new());
+pub(super) async fn follow(cluster: &Cluster, rate: &Throttle) {
+    let mut unexamined = RoaringTreemap::new();
     loop {
-        sleep(INTERVAL).await;
-        let failing = cluster.replicas().failing_pins_with_copy();
-        hashed &= &failing;
-        unexamined &= &failing;
-        if unexamined.is_empty() {
-            unexamined = failing - &hashed;
-        }
-        for seq in Vec::from_iter(unexamined.iter().take(PAGE_MAX)) {
-            unexamined.remove(seq);
-            match examine(cluster, PinSeq(seq)).await {
-                Ok(true) => hashed.extend([seq]),
-                Ok(false) => {}
-                Err(_) => break,
+        for _ in 0..PAUSES_PER_DAY {
+            sleep(INTERVAL).await;
+            if unexamined.is_empty() {
+                unexamined = cluster.replicas().failing_pins_with_copy();
+            }
+            if let Err(error) = examine_page(cluster, &mut unexamined, rate).await {
+                tracing::debug!(%error, "failed to hash copy of failing pin");
             }
         }
+        cluster.ledger().forget_examined();
     }
 }
 
-/// Returns whether the peer has hashed its copy of a pin.
-async fn examine(cluster: &Cluster, seq: PinSeq) -> Result<bool, ClusterError> {
-    if cluster.own_phase(seq) != Some(PinPhase::Pinned)
-        || !may_wait_for_block(cluster, seq)
-        || is_repair_paused(cluster).await?
-    {
-        return Ok(false);
+/// Removes the first pins from the set, and hashes their copies if that is due.
+async fn examine_page(
+    cluster: &Cluster,
+    unexamined: &mut RoaringTreemap,
+    rate: &Throttle,
+) -> Result<(), ClusterError> {
+    for seq in Vec::from_iter(unexamined.iter().take(PAGE_MAX).map(PinSeq)) {
+        unexamined.remove(seq.0);
+        if cluster.own_phase(seq) != Some(PinPhase::Pinned)
+            || cluster.ledger().is_examined(seq)
+            || !may_wait_for_block(cluster, seq)
+        {
+            continue;
+        }
+        if is_repair_paused(cluster).await? {
+            break;
+        }
+        rate.wait().await;
+        let pins = cluster.read_state(move |state| query::live_pins(state, &[seq]));
+        if let Some(pin) = pins.await?.pop() {
+            cluster.examine_for_fetch(pin).await?;
+        }
     }
-    let pins = cluster.read_state(move |state| query::live_pins(state, &[seq]));
-    match pins.await?.pop() {
-        Some(pin) => Ok(cluster.wait_for_check(pin).await?),
-        None => Ok(false),
-    }
+    Ok(())
 }
 
 /// Returns whether a member fails to fetch a pin for a reason that a lost block explains.

@@ -62,6 +62,8 @@ struct Sets {
     wanted_at: Option<Instant>,
     /// Copies that are being hashed, and whose pins have not changed since.
     unchanged: RoaringTreemap,
+    /// Copies whose hash a failed fetch has started, and which have neither changed nor lost a block since.
+    examined: RoaringTreemap,
     damaged: RoaringTreemap,
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
@@ -191,9 +193,23 @@ impl CopyLedger {
     pub(crate) fn forget_hash(&self, seq: PinSeq) {
         let mut sets = self.sets.lock();
         sets.unchanged.remove(seq.0);
+        sets.examined.remove(seq.0);
         for period in &mut sets.hashed {
             period.seqs.remove(seq.0);
         }
+    }
+
+    /// Records that the failed fetch of another member has started the hash of a copy.
+    pub(super) fn set_examined(&self, seq: PinSeq) {
+        self.sets.lock().examined.insert(seq.0);
+    }
+
+    pub(super) fn is_examined(&self, seq: PinSeq) -> bool {
+        self.sets.lock().examined.contains(seq.0)
+    }
+
+    pub(super) fn forget_examined(&self) {
+        self.sets.lock().examined.clear();
     }
 
     pub(crate) fn is_damaged(&self, seq: PinSeq) -> bool {

@@ -101,12 +101,13 @@ pub async fn load(cluster: Cluster, settings: Settings, env: Env) -> BoxFuture<'
     Box::pin(async move {
         let _open = cluster.verifier().checks.open();
         let (searches, searched) = mpsc::channel(corrupt::SEARCHED_BLOCKS_MAX);
+        let rate = pass::Throttle::new(settings.pins_per_second);
         tokio::join!(
-            passes::run(&cluster, &settings, file),
+            passes::run(&cluster, &settings, file, &rate),
             events::follow_blocks(&cluster, searches),
             corrupt::ask_members(&cluster, searched),
             corrupt::follow(&cluster),
-            failed_fetches::follow(&cluster),
+            failed_fetches::follow(&cluster, &rate),
             events::distribute(&cluster),
         );
     })

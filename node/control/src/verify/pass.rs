@@ -89,7 +89,7 @@ enum Examined {
     Gone,
 }
 
-/// Start times of copies that keep all passes within a rate.
+/// Start times of copies that keep all passes and the hashes for failed fetches within a rate.
 #[derive(Debug)]
 pub(super) struct Throttle {
     interval: Duration,
@@ -107,7 +107,7 @@ impl Throttle {
         }
     }
 
-    async fn wait(&self) {
+    pub(super) async fn wait(&self) {
         let start = {
             let mut next = self.next.lock();
             let start = Instant::now().max(*next);

@@ -399,9 +399,13 @@ async fn new_record(cluster: &Cluster, selection: String) -> Result<PassRecord, 
 }
 
 /// Runs and saves the passes. Never returns.
-pub(super) async fn run(cluster: &Cluster, settings: &Settings, file: SavedFile<Saved>) {
+pub(super) async fn run(
+    cluster: &Cluster,
+    settings: &Settings,
+    file: SavedFile<Saved>,
+    rate: &Throttle,
+) {
     let (passes, suspects) = (&cluster.verifier().passes, &cluster.ledger().suspects);
-    let rate = &Throttle::new(settings.pins_per_second);
     let mut running = FuturesUnordered::new();
     loop {
         let step = async {
