@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipfs_cluster_protocol::{
-    id::{Cid, PeerId, Rev},
+    id::{Cid, PeerId, PinSeq, Rev},
     pin::{Holders, Pin},
 };
 
@@ -108,6 +108,18 @@ impl Run {
                 rev: None,
             };
             self.damage.fresh.insert(part.root, pin);
+        }
+    }
+
+    /// Notes that a peer fails to fetch these pins, so their holders may hash them.
+    pub(super) fn note_failed_fetches(&mut self, seqs: &[PinSeq]) {
+        let pins = self
+            .newest_snapshot()
+            .into_iter()
+            .flat_map(|state| &state.pins);
+        let failing = pins.filter(|pin| seqs.contains(&pin.seq));
+        for root in Vec::from_iter(failing.map(|pin| pin.spec.cid)) {
+            self.damage.fresh.remove(&root);
         }
     }
 

@@ -45,7 +45,9 @@ impl Run {
             .filter_map(|peer| peer.handles());
         let seqs =
             peers.flat_map(|peer| peer.cluster.replicas().failing_pins(PinSeq(0), usize::MAX));
-        self.observe(Observation::PinsFailing(seqs.collect()))
+        let seqs = Vec::from_iter(seqs);
+        self.note_failed_fetches(&seqs);
+        self.observe(Observation::PinsFailing(seqs))
     }
 
     pub(super) fn set_read_only(&mut self, peer: HostId, on: bool) {

@@ -206,15 +206,23 @@ impl Cluster {
         }
     }
 
-    /// Hashes a copy that another member fails to fetch, and waits for the end.
+    /// Hashes a copy that another member fails to fetch, and waits for the end. Fails if the IPFS node is down.
     pub(super) async fn examine_for_fetch(&self, pin: Pin) -> Result<(), IpfsError> {
         let (seq, cid) = (pin.seq, pin.spec.cid);
-        if self.ipfs().pin_mode(cid).await?.is_none() {
+        let Some((_, mut result)) = self.start_check(pin, CLIENT_CHECKS_MAX, false) else {
+            return Ok(());
+        };
+        self.ledger().set_examined(seq);
+        let ended = result.wait_for(Option::is_some);
+        let Ok(Some(Err(error))) = ended.await.map(|found| found.clone()) else {
+            return Ok(());
+        };
+        if error == IpfsError::NotPinned {
             self.tracker().recover(cid).await;
-        } else if let Some((_, mut result)) = self.start_check(pin, CLIENT_CHECKS_MAX, false) {
-            // A read that ends with an error counts, too, because each repetition may end there.
-            self.ledger().set_examined(seq);
-            let _ = result.wait_for(Option::is_some).await;
+        } else if self.ipfs().id().await.is_err() {
+            // Only an outage permits another read. Any other error may end each repetition.
+            self.ledger().forget_hash(seq);
+            return Err(error);
         }
         Ok(())
     }

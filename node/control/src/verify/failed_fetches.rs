@@ -1,7 +1,7 @@
 //! Hashes the copies that other members fail to fetch, because Kubo does not tell that it lacks a wanted block.
 //!
 //! The cause can also be the network, and concern all pins. The peer therefore hashes one copy at a time, and
-//! repeats that only after a change of the pin, after damage, or on the next day.
+//! repeats that only after a change of the pin, after damage, or about once a day.
 
 use std::time::Duration;
 
@@ -54,10 +54,10 @@ async fn examine_page(
         {
             continue;
         }
+        rate.wait().await;
         if is_repair_paused(cluster).await? {
             break;
         }
-        rate.wait().await;
         let pins = cluster.read_state(move |state| query::live_pins(state, &[seq]));
         if let Some(pin) = pins.await?.pop() {
             cluster.examine_for_fetch(pin).await?;
@@ -73,10 +73,11 @@ fn may_wait_for_block(cluster: &Cluster, seq: PinSeq) -> bool {
     cluster.status_tables().read(|tables| {
         let mut shown = members.iter().map(|peer| tables.status(peer, seq, Rev(0)));
         shown.any(|status| match status {
-            Some((PinPhase::PinError | PinPhase::UnexpectedlyUnpinned, Some(info))) => matches!(
-                PinFailure::parse(&info.error),
-                PinFailure::Stalled { .. } | PinFailure::Other(_)
-            ),
+            Some((PinPhase::PinError | PinPhase::UnexpectedlyUnpinned, Some(info))) => {
+                let failure = PinFailure::parse(&info.error);
+                info.attempts > 0
+                    && matches!(failure, PinFailure::Stalled { .. } | PinFailure::Other(_))
+            }
             _ => false,
         })
     })

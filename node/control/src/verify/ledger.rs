@@ -406,8 +406,9 @@ mod tests {
     async fn change_of_pin_requires_new_hash() {
         let (ledger, seq) = (CopyLedger::default(), PinSeq(7));
         hash(&ledger, 7);
+        ledger.set_examined(seq);
         ledger.forget_hash(seq);
-        assert!(!ledger.is_hashed(seq, None));
+        assert!(!ledger.is_hashed(seq, None) && !ledger.is_examined(seq));
         ledger.start_hashing(seq);
         ledger.forget_hash(seq);
         ledger.set_hashed(seq, Duration::ZERO);
