@@ -295,6 +295,16 @@ impl IpfsRequest {
         }
     }
 
+    /// Resolves all arguments.
+    async fn resolve_arguments(&self, node: &Embedded) -> Result<Vec<Cid>, ApiError> {
+        let mut cids = Vec::new();
+        for argument in &self.arguments {
+            let source = self.block_source(node);
+            cids.push(source.resolve(&parse_path(argument)?).await?);
+        }
+        Ok(cids)
+    }
+
     /// Returns the path in the first argument.
     fn path(&self) -> Result<String, ApiError> {
         parse_path(self.argument(0))

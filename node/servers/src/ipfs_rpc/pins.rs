@@ -22,7 +22,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::{cid_encoder::CidEncoder, parse_path, request::IpfsRequest};
+use super::{cid_encoder::CidEncoder, request::IpfsRequest};
 use crate::{
     error::ApiError,
     response::{Response, chunked_output, encode_lines, kubo_lines, kubo_ok},
@@ -70,16 +70,6 @@ impl PinOutput {
     }
 }
 
-/// Resolves all arguments.
-async fn resolve_arguments(node: &Embedded, request: &IpfsRequest) -> Result<Vec<Cid>, ApiError> {
-    let source = request.block_source(node);
-    let mut cids = Vec::new();
-    for argument in &request.arguments {
-        cids.push(source.resolve(&parse_path(argument)?).await?);
-    }
-    Ok(cids)
-}
-
 /// Responds when pins are complete, with the warning of the work. With the option `progress`, the response reports on them until then.
 pub(crate) async fn respond_after_pinning(
     request: &IpfsRequest,
@@ -123,7 +113,7 @@ pub(super) async fn add(node: Arc<Embedded>, request: IpfsRequest) -> Result<Res
         false => PinMode::Recursive,
     };
     let (cids, is_offline) = (
-        resolve_arguments(&node, &request).await?,
+        request.resolve_arguments(&node).await?,
         request.flag("offline"),
     );
     let pins = Vec::from_iter(cids.iter().map(|cid| NodePinRequest::new(*cid, mode, name)));
@@ -146,7 +136,7 @@ pub(super) async fn add(node: Arc<Embedded>, request: IpfsRequest) -> Result<Res
 
 pub(super) async fn rm(node: Arc<Embedded>, request: IpfsRequest) -> Result<Response, ApiError> {
     let encoder = request.cid_encoder()?;
-    let cids = resolve_arguments(&node, &request).await?;
+    let cids = request.resolve_arguments(&node).await?;
     for cid in &cids {
         if !request.flag("recursive") && node.pin_mode(*cid).await? == Some(PinMode::Recursive) {
             return Err(ApiError::internal(format_args!(
@@ -164,7 +154,7 @@ pub(super) async fn update(
     node: Arc<Embedded>,
     request: IpfsRequest,
 ) -> Result<Response, ApiError> {
-    let cids = resolve_arguments(&node, &request).await?;
+    let cids = request.resolve_arguments(&node).await?;
     let [from, to] = cids[..] else {
         return Err(ApiError::internal(
             "two arguments are required: from-path and to-path",
@@ -295,7 +285,7 @@ pub(super) async fn ls(node: Arc<Embedded>, request: IpfsRequest) -> Result<Resp
         list_pins(&node, selection)
     } else {
         let mut pins = Vec::new();
-        let cids = resolve_arguments(&node, &request).await?;
+        let cids = request.resolve_arguments(&node).await?;
         for (path, cid) in request.arguments.iter().zip(cids) {
             pins.push(Ok(find_pin(&node, path, cid, &selection).await?));
         }
@@ -337,11 +327,11 @@ fn list_pins(node: &Arc<Embedded>, selection: PinSelection) -> IpfsStream<PinEnt
 
 /// Lists the blocks of recursive pins that are not pinned themselves, each block once.
 fn list_indirect(node: &Arc<Embedded>, selection: PinSelection) -> IpfsStream<PinEntry> {
-    let (source, own) = (node.block_source(), node.clone());
+    let (reader, own) = (node.clone(), node.clone());
     let roots = node.pin_records();
     let roots = roots.try_filter(|(_, pin)| std::future::ready(pin.mode == PinMode::Recursive));
     let mut seen = BTreeSet::new();
-    let below = roots.map_ok(move |(root, _)| export::refs(&source, root));
+    let below = roots.map_ok(move |(root, _)| export::refs(&reader.block_source(), root));
     let new = below.try_flatten().try_filter_map(move |cid| {
         let met = match seen.len() < DAG_SEEN_MAX {
             true => Ok(!seen.insert(cid)),
@@ -382,13 +372,12 @@ async fn find_pin(
 
 /// Returns the root of a recursive pin that contains a block.
 async fn pinning_root(node: &Arc<Embedded>, cid: Cid) -> Result<Option<Cid>, IpfsError> {
-    let source = node.block_source();
     let mut roots = node.pin_records();
     while let Some((root, pin)) = roots.try_next().await? {
         if pin.mode != PinMode::Recursive {
             continue;
         }
-        let mut below = export::refs(&source, root);
+        let mut below = export::refs(&node.block_source(), root);
         while let Some(found) = below.try_next().await? {
             if found == cid {
                 return Ok(Some(root));

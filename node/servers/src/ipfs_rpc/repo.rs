@@ -10,7 +10,7 @@ use ipfs_cluster_ipfs::{
 use serde::Serialize;
 use serde_json::json;
 
-use super::{CidLink, parse_path, request::IpfsRequest};
+use super::{CidLink, request::IpfsRequest};
 use crate::{
     error::ApiError,
     response::{Response, kubo_lines, kubo_ok},
@@ -74,10 +74,7 @@ pub(super) async fn block_rm(
     node: Arc<Embedded>,
     request: IpfsRequest,
 ) -> Result<Response, ApiError> {
-    let (source, mut cids) = (request.block_source(&node), Vec::new());
-    for argument in &request.arguments {
-        cids.push(source.resolve(&parse_path(argument)?).await?);
-    }
+    let cids = request.resolve_arguments(&node).await?;
     let (results, mut lines) = (node.remove_blocks(&cids).await?, Vec::new());
     for (cid, result) in cids.iter().zip(results) {
         let error = match result {

@@ -56,6 +56,7 @@ pub(super) async fn pin_outputs(
     let cids = lines.iter().map(|line| output_cid(command, line));
     let cids: Vec<Cid> = cids.collect::<Result<_, _>>().map_err(ApiError::internal)?;
     let source = &cluster.ipfs().block_source();
+    source.set_unrelated();
     let blocks = stream::iter(cids).then(|cid| async move {
         let read = timeout(READ_TIMEOUT, source.get(&cid)).await;
         let lost = |_| {

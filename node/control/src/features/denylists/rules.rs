@@ -140,12 +140,12 @@ pub async fn check_arguments(cluster: &Cluster, paths: &[&str]) -> Result<(), Cl
 /// Applies the rules to the paths that an external IPFS node is about to read. Unlike
 /// [`check_arguments`], also fails for a path that this peer cannot follow.
 pub async fn check_forwarded(cluster: &Cluster, paths: &[&str]) -> Result<(), ClusterError> {
-    let (denylist, source) = (cluster.ipfs().denylist(), cluster.ipfs().block_source());
     // Only the cluster knows the aliases of a name, and the node may find another target.
     let names = Vec::from_iter(paths.iter().copied().filter(|path| path.contains("ipns/")));
     check_arguments(cluster, &names).await?;
     let followed = async {
         for path in paths {
+            let (denylist, source) = (cluster.ipfs().denylist(), cluster.ipfs().block_source());
             denylist.check_forwarded(&*source, path).await?;
         }
         Ok(())
