@@ -1,6 +1,6 @@
 //! Collections, reads, backups and fetches after Kubo has lost a pin or one of its blocks.
 
-use std::{fs, future::ready, slice::from_ref, time::Duration};
+use std::{fs, future::ready, slice::from_ref, sync::Arc, time::Duration};
 
 use ipfs_cluster_consensus::dropped::DroppedPin;
 use ipfs_cluster_protocol::{
@@ -11,6 +11,11 @@ use ipfs_cluster_runtime::env::wall_clock;
 use ipfs_cluster_tests::{
     Cluster, Peer, Setup, binary::run_ctl, corrupt::flip_stored_bit, random_bytes, run_test,
     wait_until,
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, copy},
+    net::{TcpListener, TcpStream},
+    sync::Semaphore,
 };
 
 use crate::kubo::KuboDaemon;
@@ -274,6 +279,7 @@ pub(crate) fn read_without_leaf() {
             (1, "get", true),
             (1, "backup", true),
             (0, "gc", true),
+            (0, "verify", true),
         ] {
             let nodes = [KuboDaemon::offline()];
             let cluster = start(2, &nodes).await;
@@ -303,6 +309,7 @@ pub(crate) fn read_without_leaf() {
                 "cat" => &["cat", &file],
                 "get" => &["get", "-o", &output, &folder],
                 "backup" => &["backup", "--content", &output, &folder],
+                "verify" => &["verify", "--wait", &folder],
                 _ => &["ipfs", "gc", "--local"],
             };
             let rest = reader.addresses().rest[0].clone();
@@ -316,10 +323,10 @@ pub(crate) fn read_without_leaf() {
                     .wait_for_status(0, cid, "unexpectedly_unpinned", 1)
                     .await;
             }
-            let _running = ["backup", "gc"].contains(&command).then_some(cluster);
+            let _running = (!["cat", "get"].contains(&command)).then_some(cluster);
             let (code, _, err) = ctl.join().unwrap();
             assert!(
-                code != 0 && (code == 4) == (command == "backup"),
+                code != 0 && (code == 4) == ["backup", "verify"].contains(&command),
                 "{command}: {code} {err}"
             );
         }
@@ -327,9 +334,9 @@ pub(crate) fn read_without_leaf() {
 }
 
 /// Starts a peer with Kubo, and one with an embedded node that soon gives up a fetch.
-async fn start_with_fetcher(kubo: &KuboDaemon) -> Cluster {
+async fn start_with_fetcher(kubo_port: u16) -> Cluster {
     let setup = Setup::with_peers(2)
-        .with_ipfs_node(0, &format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port()))
+        .with_ipfs_node(0, &format!("/ip4/127.0.0.1/tcp/{kubo_port}"))
         .with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "2s");
     Cluster::start(setup).await
 }
@@ -344,7 +351,7 @@ pub(crate) fn fetch_without_leaf() {
     run_test(async {
         for (replication, is_corrupt) in [("--replication=1", false), ("--replication=2", true)] {
             let kubo = KuboDaemon::offline();
-            let cluster = start_with_fetcher(&kubo).await;
+            let cluster = start_with_fetcher(kubo.api_port()).await;
             let (holder, other) = (&cluster.peers[0], &cluster.peers[1]);
             let (path, data) = write_file(holder);
             let cid = kubo.run(&["add", "-Q", &path]);
@@ -368,7 +375,7 @@ pub(crate) fn fetch_without_leaf() {
 pub(crate) fn fetch_without_connection() {
     run_test(async {
         let kubo = KuboDaemon::isolated();
-        let cluster = start_with_fetcher(&kubo).await;
+        let cluster = start_with_fetcher(kubo.api_port()).await;
         let (holder, other) = (&cluster.peers[0], &cluster.peers[1]);
         let hashed_bytes = || holder.metric("ipfscluster_hashed_bytes_total");
         let files = [1_000, 100_000].map(|size| {
@@ -393,5 +400,56 @@ pub(crate) fn fetch_without_connection() {
         for (cid, _) in &files {
             cluster.wait_for_status(1, cid, "pinned", 1).await;
         }
+    });
+}
+
+/// Forwards connections to a port. Each permit ends one at a request that contains a text.
+async fn relay(listener: TcpListener, port: u16, text: String, cuts: Arc<Semaphore>) {
+    while let Ok((mut client, _)) = listener.accept().await {
+        let mut node = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        let (text, cuts) = (text.clone(), cuts.clone());
+        tokio::spawn(async move {
+            let (mut client, mut node) = (client.split(), node.split());
+            let requests = async {
+                let mut bytes = vec![0; 65_536];
+                while let Ok(count @ 1..) = client.0.read(&mut bytes).await {
+                    let has_text = String::from_utf8_lossy(&bytes[..count]).contains(&text);
+                    let is_cut = has_text && cuts.forget_permits(1) == 1;
+                    if is_cut || node.1.write_all(&bytes[..count]).await.is_err() {
+                        return;
+                    }
+                }
+            };
+            tokio::select! {
+                () = requests => {}
+                _ = copy(&mut node.0, &mut client.1) => {}
+            }
+        });
+    }
+}
+
+/// The first reads of the lost leaf fail, while Kubo responds to other requests.
+pub(crate) fn fetch_with_broken_reads() {
+    run_test(async {
+        let (kubo, cuts) = (KuboDaemon::offline(), Arc::new(Semaphore::new(0)));
+        let (path, data) = (kubo.repo().join("file"), random_bytes(400_000));
+        fs::write(&path, &data).unwrap();
+        let cid = kubo.run(&["add", "-Q", "--cid-version=1", path.to_str().unwrap()]);
+        let leaf = kubo.run(&["refs", &cid]).lines().nth(1).unwrap().to_owned();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(relay(listener, kubo.api_port(), leaf, cuts.clone()));
+        let cluster = start_with_fetcher(port).await;
+        let (holder, other) = (&cluster.peers[0], &cluster.peers[1]);
+        pin_on(holder, &cid, &["--replication=1", "--wait"]);
+        assert_eq!(holder.ctl(&["verify", "--wait"]).0, 0);
+        delete_block_file(&kubo, &data[300_000..300_032]);
+        // The HTTP client may repeat a request once.
+        cuts.add_permits(2);
+        pin_on(other, &cid, &["--replication=2"]);
+        cluster
+            .wait_for_status(1, &cid, "unexpectedly_unpinned", 1)
+            .await;
+        assert_eq!(cuts.available_permits(), 0);
     });
 }

@@ -257,6 +257,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         lost_blocks::fetch_without_connection,
     ),
     (
+        "failed_fetch_repeats_a_broken_read_of_kubo",
+        KUBO,
+        lost_blocks::fetch_with_broken_reads,
+    ),
+    (
         "collection_of_kubo_keeps_a_lost_copy_next_to_a_damaged_one",
         KUBO,
         lost_blocks::collect_next_to_damaged_copy,

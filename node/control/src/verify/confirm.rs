@@ -192,7 +192,8 @@ impl Cluster {
         Ok(self.tracker().recover(cid).await)
     }
 
-    /// Starts to check a copy with the status "pinned" if the IPFS node lacks a block that may belong to it.
+    /// Reports a copy with the status "pinned" whose root the IPFS node lacks. For another missing block, which may
+    /// belong to the copy, starts to check it.
     pub(crate) async fn check_copy_without(&self, pin: Pin, block: Cid) {
         let (ipfs, cid) = (self.ipfs(), pin.spec.cid);
         let is_shown = || self.own_phase(pin.seq) == Some(PinPhase::Pinned);
@@ -201,12 +202,15 @@ impl Cluster {
         }
         if ipfs.pin_mode(cid).await == Ok(None) {
             self.tracker().recover(cid).await;
+        } else if block == cid {
+            self.ledger().report_lost_root(pin.seq, &pin.spec);
+            self.verifier().passes.set_suspect();
         } else {
             self.start_check(pin, CLIENT_CHECKS_MAX, true);
         }
     }
 
-    /// Hashes a copy that another member fails to fetch, and waits for the end. Fails if the IPFS node is down.
+    /// Hashes a copy that another member fails to fetch, and waits for the end.
     pub(super) async fn examine_for_fetch(&self, pin: Pin) -> Result<(), IpfsError> {
         let (seq, cid) = (pin.seq, pin.spec.cid);
         let Some((_, mut result)) = self.start_check(pin, CLIENT_CHECKS_MAX, false) else {
@@ -217,13 +221,10 @@ impl Cluster {
         let Ok(Some(Err(error))) = ended.await.map(|found| found.clone()) else {
             return Ok(());
         };
-        if error == IpfsError::NotPinned {
-            self.tracker().recover(cid).await;
-        } else if self.ipfs().id().await.is_err() {
-            // Only an outage permits another read. Any other error may end each repetition.
-            self.ledger().forget_hash(seq);
+        if error != IpfsError::NotPinned {
             return Err(error);
         }
+        self.tracker().recover(cid).await;
         Ok(())
     }
 

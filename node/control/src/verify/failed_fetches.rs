@@ -1,10 +1,11 @@
 //! Hashes the copies that other members fail to fetch, because Kubo does not tell that it lacks a wanted block.
 //!
-//! The cause can also be the network, and concern all pins. The peer therefore hashes one copy at a time, and
-//! repeats that only after a change of the pin, after damage, or about once a day.
+//! The cause can also be the network, and concern all pins. The peer therefore hashes one copy at a time, rests after
+//! it, and repeats it only after a change of the pin, after damage, or about once a day.
 
 use std::time::Duration;
 
+use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
     api::failure::PinFailure,
     id::{PeerId, PinSeq, Rev},
@@ -13,12 +14,12 @@ use ipfs_cluster_protocol::{
     state::query,
 };
 use roaring::RoaringTreemap;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::pass::{Throttle, is_repair_paused};
+use super::pass::{ATTEMPTS_MAX, SCHEDULED_REST, Throttle, is_repair_paused};
 use crate::cluster::{Cluster, ClusterError};
 
-/// Pause between two pages of failing pins.
+/// Pause between two pages of failing pins, and before another attempt.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Number of pauses in a day. The time of the hashes does not count, so huge copies leave the disk idle, too.
 const PAUSES_PER_DAY: u64 = 24 * 3600 / INTERVAL.as_secs();
@@ -48,22 +49,42 @@ async fn examine_page(
 ) -> Result<(), ClusterError> {
     for seq in Vec::from_iter(unexamined.iter().take(PAGE_MAX).map(PinSeq)) {
         unexamined.remove(seq.0);
-        if cluster.own_phase(seq) != Some(PinPhase::Pinned)
-            || cluster.ledger().is_examined(seq)
-            || !may_wait_for_block(cluster, seq)
+        if is_shown(cluster, seq)
+            && !cluster.ledger().is_examined(seq)
+            && may_wait_for_block(cluster, seq)
         {
-            continue;
-        }
-        rate.wait().await;
-        if is_repair_paused(cluster).await? {
-            break;
-        }
-        let pins = cluster.read_state(move |state| query::live_pins(state, &[seq]));
-        if let Some(pin) = pins.await?.pop() {
-            cluster.examine_for_fetch(pin).await?;
+            examine(cluster, seq, rate).await?;
         }
     }
     Ok(())
+}
+
+/// Hashes a copy. An outage during the read uses up an attempt, too, because the read may have caused it.
+async fn examine(cluster: &Cluster, seq: PinSeq, rate: &Throttle) -> Result<(), ClusterError> {
+    for _ in 0..ATTEMPTS_MAX {
+        rate.wait().await;
+        while is_repair_paused(cluster).await? || cluster.ipfs().id().await.is_err() {
+            sleep(INTERVAL).await;
+        }
+        let pins = cluster.read_state(move |state| query::live_pins(state, &[seq]));
+        let Some(pin) = pins.await?.pop().filter(|_| is_shown(cluster, seq)) else {
+            break;
+        };
+        let (cid, started_at) = (pin.spec.cid, Instant::now());
+        let hashed = cluster.examine_for_fetch(pin).await;
+        // A release can join the check, so the reads themselves have no pauses.
+        sleep(started_at.elapsed() * SCHEDULED_REST).await;
+        let Err(error @ IpfsError::Unreachable(_)) = hashed else {
+            break;
+        };
+        tracing::warn!(%cid, %error, "failed to hash copy that another peer cannot fetch");
+        sleep(INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn is_shown(cluster: &Cluster, seq: PinSeq) -> bool {
+    cluster.own_phase(seq) == Some(PinPhase::Pinned)
 }
 
 /// Returns whether a member fails to fetch a pin for a reason that a lost block explains.

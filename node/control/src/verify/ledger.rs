@@ -272,6 +272,15 @@ impl CopyLedger {
             .push(DamageEvent::new(false, Some(spec.cid), detail));
     }
 
+    /// Records and reports the damage of a copy without its root block.
+    pub(super) fn report_lost_root(&self, seq: PinSeq, spec: &PinSpec) {
+        self.forget_hash(seq);
+        if !self.is_damaged(seq) {
+            self.report_damage(spec, "the IPFS node lost the root block");
+            self.add_damaged(&[seq.0].into_iter().collect());
+        }
+    }
+
     /// Reports that a damaged copy is whole again.
     pub(crate) fn report_repair(&self, spec: &PinSpec) {
         let detail = format!("{}the copy is whole again", name_prefix(spec));

@@ -46,13 +46,13 @@ use crate::{
 /// Number of copies that a requested pass examines concurrently. Most of them only wait for a repair.
 const CONCURRENT_COPIES: usize = 8;
 /// Pause of a scheduled pass after each read, as a multiple of the time of the read.
-const SCHEDULED_REST: u32 = 7;
+pub(super) const SCHEDULED_REST: u32 = 7;
 /// Interval of the checks whether a pause has ended.
 const PAUSE_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after an error of the state or the IPFS node.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Number of attempts for a copy while the IPFS node responds to other requests.
-const ATTEMPTS_MAX: u32 = 3;
+pub(super) const ATTEMPTS_MAX: u32 = 3;
 
 /// Progress of a pass, which survives a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -340,6 +340,10 @@ impl Run<'_> {
             Err(IpfsError::NotPinned) => return Ok(Examined::Gone),
             report => report?,
         };
+        if report.damage.is_some() && !hashing.is_known {
+            // Pins outside of the selection may have the same blocks.
+            cluster.verifier().passes.ensure_pass_since(started_at);
+        }
         if report.lost > 0 {
             return Ok(Examined::Damaged(report.damage.unwrap_or_default()));
         }

@@ -46,7 +46,7 @@ const CONCURRENT_ROWS: usize = 16;
 const RESPONSE_TIME: Duration = Duration::from_millis(300);
 /// Time without a request after which a walk gives way to others.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Error of a walk that has not ended.
+/// Error of a walk that has not ended. Other members compare this text, so it must not change.
 const STILL_READS: &str = "the peer still reads the blocks";
 /// Time for which a collection waits for the walks through one pin.
 const WALKS_TIMEOUT: Duration = Duration::from_secs(3600);
