@@ -222,7 +222,9 @@ fn verify_repairs_and_reports_damage() {
 #[test]
 fn verify_includes_shards() {
     run_test(async {
-        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        // The pass that follows the first damage could repair the second one.
+        let setup = Setup::with_peers(2).with_env("CLUSTER_EMBEDDED_CHECKINTERVAL", "0s");
+        let cluster = Cluster::start(setup).await;
         let data = random_bytes(1_300_000);
         let query = "name=big&shard=true&shard-size=600000&replication=2";
         let cid = add(&cluster.peers[0], query, &data).await;

@@ -49,6 +49,14 @@ impl KuboDaemon {
         })
     }
 
+    /// Starts a node that neither accepts nor opens connections.
+    pub(crate) fn firewalled() -> Self {
+        Self::start(|config| {
+            config["Routing"]["Type"] = json!("none");
+            config["Swarm"]["AddrFilters"] = json!(["/ip4/0.0.0.0/ipcidr/0", "/ip6/::/ipcidr/0"]);
+        })
+    }
+
     /// Starts a node without connections that hashes each block it reads.
     pub(crate) fn hashing() -> Self {
         Self::start(|config| {

@@ -374,7 +374,7 @@ pub(crate) fn fetch_without_leaf() {
 /// The other peer cannot connect to Kubo. A second hash of the first copy would precede the hash of the second one.
 pub(crate) fn fetch_without_connection() {
     run_test(async {
-        let kubo = KuboDaemon::isolated();
+        let kubo = KuboDaemon::firewalled();
         let cluster = start_with_fetcher(kubo.api_port()).await;
         let (holder, other) = (&cluster.peers[0], &cluster.peers[1]);
         let hashed_bytes = || holder.metric("ipfscluster_hashed_bytes_total");

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     task::JoinSet,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use crate::{
@@ -147,8 +147,12 @@ impl Cluster {
                 ))),
             };
         }
-        let found = if self.ledger().is_damaged(seq) {
-            Ok(Some("its repair has not ended".to_owned()))
+        let known_damage = || {
+            let is_damaged = self.ledger().is_damaged(seq);
+            is_damaged.then(|| "its repair has not ended".to_owned())
+        };
+        let found = if let Some(damage) = known_damage() {
+            Ok(Some(damage))
         } else if self.ledger().is_hashed(seq, since) {
             self.lost_since_hash(cid).await
         } else if let Some(found) = self.check_copy(pin, since, checks_max).await {
@@ -156,7 +160,8 @@ impl Cluster {
         } else {
             return Ok(Confirmation::Reading);
         };
-        match found {
+        // Another reader may have found damage in a block that the check had passed.
+        match found.map(|damage| damage.or_else(known_damage)) {
             Ok(None) => Ok(Confirmation::Hashed),
             Ok(Some(damage)) => Ok(Confirmation::Unknown(format!(
                 "pin {cid} is incomplete: {damage}"
@@ -203,18 +208,23 @@ impl Cluster {
         if ipfs.pin_mode(cid).await == Ok(None) {
             self.tracker().recover(cid).await;
         } else if block == cid {
-            self.ledger().report_lost_root(pin.seq, &pin.spec);
+            let ledger = self.ledger();
+            let hashing = ledger.hashing(&**ipfs, pin.seq, &pin.spec, Repair::Never);
+            hashing.report_lost_root();
             self.verifier().passes.set_suspect();
         } else {
             self.start_check(pin, CLIENT_CHECKS_MAX, true);
         }
     }
 
-    /// Hashes a copy that another member fails to fetch, and waits for the end.
+    /// Hashes a copy that another member fails to fetch. Waits for a free check, and for its end.
     pub(super) async fn examine_for_fetch(&self, pin: Pin) -> Result<(), IpfsError> {
         let (seq, cid) = (pin.seq, pin.spec.cid);
-        let Some((_, mut result)) = self.start_check(pin, CLIENT_CHECKS_MAX, false) else {
-            return Ok(());
+        let mut result = loop {
+            match self.start_check(pin.clone(), CLIENT_CHECKS_MAX, false) {
+                Some((_, result)) => break result,
+                None => sleep(RESULT_TIMEOUT).await,
+            }
         };
         self.ledger().set_examined(seq);
         let ended = result.wait_for(Option::is_some);

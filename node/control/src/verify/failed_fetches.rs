@@ -1,7 +1,7 @@
 //! Hashes the copies that other members fail to fetch, because Kubo does not tell that it lacks a wanted block.
 //!
 //! The cause can also be the network, and concern all pins. The peer therefore hashes one copy at a time, rests after
-//! it, and repeats it only after a change of the pin, after damage, or about once a day.
+//! it, and repeats it only after a change of the pin, after damage, or after a day.
 
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ use crate::cluster::{Cluster, ClusterError};
 
 /// Pause between two pages of failing pins, and before another attempt.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Longest rest after a copy, because the other failing pins wait for it.
+const REST_MAX: Duration = Duration::from_secs(600);
 /// Number of pauses in a day. The time of the hashes does not count, so huge copies leave the disk idle, too.
 const PAUSES_PER_DAY: u64 = 24 * 3600 / INTERVAL.as_secs();
 
@@ -71,13 +73,12 @@ async fn examine(cluster: &Cluster, seq: PinSeq, rate: &Throttle) -> Result<(), 
             break;
         };
         let (cid, started_at) = (pin.spec.cid, Instant::now());
-        let hashed = cluster.examine_for_fetch(pin).await;
-        // A release can join the check, so the reads themselves have no pauses.
-        sleep(started_at.elapsed() * SCHEDULED_REST).await;
-        let Err(error @ IpfsError::Unreachable(_)) = hashed else {
+        let Err(error @ IpfsError::Unreachable(_)) = cluster.examine_for_fetch(pin).await else {
+            // A release can join the check, so the reads themselves have no pauses.
+            sleep(REST_MAX.min(started_at.elapsed() * SCHEDULED_REST)).await;
             break;
         };
-        tracing::warn!(%cid, %error, "failed to hash copy that another peer cannot fetch");
+        tracing::warn!(%cid, %error, "failed to hash copy after failed fetch");
         sleep(INTERVAL).await;
     }
     Ok(())

@@ -272,15 +272,6 @@ impl CopyLedger {
             .push(DamageEvent::new(false, Some(spec.cid), detail));
     }
 
-    /// Records and reports the damage of a copy without its root block.
-    pub(super) fn report_lost_root(&self, seq: PinSeq, spec: &PinSpec) {
-        self.forget_hash(seq);
-        if !self.is_damaged(seq) {
-            self.report_damage(spec, "the IPFS node lost the root block");
-            self.add_damaged(&[seq.0].into_iter().collect());
-        }
-    }
-
     /// Reports that a damaged copy is whole again.
     pub(crate) fn report_repair(&self, spec: &PinSpec) {
         let detail = format!("{}the copy is whole again", name_prefix(spec));
@@ -332,13 +323,7 @@ impl Hashing<'_> {
             self.set_whole();
             return Ok(report);
         };
-        if !self.node.stored_blocks().hashes_new_pins() {
-            ledger.suspects.set_damaged(spec.cid);
-        }
-        ledger.forget_hash(seq);
-        if !was_damaged {
-            ledger.add_damaged(&[seq.0].into_iter().collect());
-        }
+        self.set_damaged();
         {
             let lost_blocks = &mut ledger.sets.lock().lost_blocks;
             lost_blocks.insert(seq, lost_block);
@@ -351,6 +336,26 @@ impl Hashing<'_> {
             report_if_corrupt(self.node, *cid).await;
         }
         Ok(report)
+    }
+
+    /// Reports and records without a read that the copy lacks its root block.
+    pub(super) fn report_lost_root(&self) {
+        if !self.is_known {
+            let cause = "the IPFS node lost the root block";
+            self.ledger.report_damage(self.spec, cause);
+        }
+        self.set_damaged();
+    }
+
+    fn set_damaged(&self) {
+        let Self { ledger, seq, .. } = *self;
+        if !self.node.stored_blocks().hashes_new_pins() {
+            ledger.suspects.set_damaged(self.spec.cid);
+        }
+        ledger.forget_hash(seq);
+        if !ledger.is_damaged(seq) {
+            ledger.add_damaged(&[seq.0].into_iter().collect());
+        }
     }
 
     /// Records that the copy has no bad block.

@@ -51,7 +51,7 @@ pub(super) const SCHEDULED_REST: u32 = 7;
 const PAUSE_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after an error of the state or the IPFS node.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// Number of attempts for a copy while the IPFS node responds to other requests.
+/// Number of attempts for a copy. A pass does not count those during an outage of the IPFS node.
 pub(super) const ATTEMPTS_MAX: u32 = 3;
 
 /// Progress of a pass, which survives a restart.
