@@ -22,11 +22,15 @@ use crate::kubo::KuboDaemon;
 
 /// Starts a peer for each node, and further ones with the embedded node.
 async fn start(peers: usize, nodes: &[KuboDaemon]) -> Cluster {
+    Cluster::start(setup(peers, nodes)).await
+}
+
+fn setup(peers: usize, nodes: &[KuboDaemon]) -> Setup {
     let mut setup = Setup::with_peers(peers);
     for (n, kubo) in nodes.iter().enumerate() {
         setup = setup.with_ipfs_node(n, &format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port()));
     }
-    Cluster::start(setup).await
+    setup
 }
 
 /// Writes a file with two leaves. Returns its path and its bytes.
@@ -329,6 +333,40 @@ pub(crate) fn read_without_leaf() {
                 code != 0 && (code == 4) == ["backup", "verify"].contains(&command),
                 "{command}: {code} {err}"
             );
+        }
+    });
+}
+
+/// Damage of a shared leaf is found after the hash of a copy. No verification follows it.
+pub(crate) fn release_after_shared_damage() {
+    run_test(async {
+        for command in ["cat", "recover"] {
+            let nodes = [(); 2].map(|()| KuboDaemon::isolated());
+            let setup = setup(2, &nodes).with_env("CLUSTER_IPFSHTTP_CHECKINTERVAL", "0s");
+            let cluster = Cluster::start(setup).await;
+            let (peer, (path, data)) = (&cluster.peers[0], write_file(&cluster.peers[0]));
+            let cid = nodes[0].run(&["add", "-Qw", &path]);
+            nodes[1].run(&["add", "-Qw", &path]);
+            let file = nodes[0].run(&["add", "-Q", &path]);
+            pin_on(peer, &cid, &["--replication=2", "--wait"]);
+            pin_on(peer, &file, &["--replication=1", "--wait"]);
+            assert_eq!(peer.ctl(&["recover", &cid]).0, 0);
+            if command == "cat" {
+                flip_stored_bit(&nodes[0].repo().join("blocks"), &data[300_000..300_032]);
+                assert_ne!(peer.ctl(&["cat", &file]).0, 0);
+                peer.wait_for_ctl(&["overview"], "the corrupt block").await;
+            } else {
+                delete_block_file(&nodes[0], &data[300_000..300_032]);
+                peer.ctl(&["recover", &file]);
+                cluster
+                    .wait_for_status(0, &file, "unexpectedly_unpinned", 1)
+                    .await;
+            }
+            pin_on(peer, &cid, &["--replication=1"]);
+            cluster
+                .wait_for_status(0, &cid, "unexpectedly_unpinned", 1)
+                .await;
+            nodes[1].run(&["pin", "ls", &cid]);
         }
     });
 }

@@ -262,6 +262,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         lost_blocks::fetch_with_broken_reads,
     ),
     (
+        "release_needs_a_new_hash_after_shared_damage_in_kubo",
+        KUBO,
+        lost_blocks::release_after_shared_damage,
+    ),
+    (
         "collection_of_kubo_keeps_a_lost_copy_next_to_a_damaged_one",
         KUBO,
         lost_blocks::collect_next_to_damaged_copy,

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::{
     sync::watch,
     task::JoinSet,
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
 use crate::{
@@ -43,7 +43,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 const FAILED_CHECKS_MAX: usize = 1024;
 
 /// Result of a check: the damage, if there is any.
-type Found = Result<Option<String>, IpfsError>;
+pub(super) type Found = Result<Option<String>, IpfsError>;
 
 #[derive(Debug)]
 struct Check {
@@ -147,21 +147,19 @@ impl Cluster {
                 ))),
             };
         }
-        let known_damage = || {
-            let is_damaged = self.ledger().is_damaged(seq);
-            is_damaged.then(|| "its repair has not ended".to_owned())
-        };
-        let found = if let Some(damage) = known_damage() {
-            Ok(Some(damage))
+        let found = if self.ledger().is_damaged(seq) {
+            Ok(Some("its repair has not ended".to_owned()))
         } else if self.ledger().is_hashed(seq, since) {
             self.lost_since_hash(cid).await
-        } else if let Some(found) = self.check_copy(pin, since, checks_max).await {
+        } else if let Some(found) = self.check_copy(pin, since, checks_max).await
+            // A change of the pin, or damage that another reader finds, outdates the read.
+            && (found != Ok(None) || self.ledger().is_hashed(seq, None))
+        {
             found
         } else {
             return Ok(Confirmation::Reading);
         };
-        // Another reader may have found damage in a block that the check had passed.
-        match found.map(|damage| damage.or_else(known_damage)) {
+        match found {
             Ok(None) => Ok(Confirmation::Hashed),
             Ok(Some(damage)) => Ok(Confirmation::Unknown(format!(
                 "pin {cid} is incomplete: {damage}"
@@ -217,25 +215,17 @@ impl Cluster {
         }
     }
 
-    /// Hashes a copy that another member fails to fetch. Waits for a free check, and for its end.
-    pub(super) async fn examine_for_fetch(&self, pin: Pin) -> Result<(), IpfsError> {
+    /// Hashes a copy that another member fails to fetch, and waits for the end. Returns `None` if the check gets or keeps no place.
+    pub(super) async fn examine_for_fetch(&self, pin: Pin) -> Option<Found> {
         let (seq, cid) = (pin.seq, pin.spec.cid);
-        let mut result = loop {
-            match self.start_check(pin.clone(), CLIENT_CHECKS_MAX, false) {
-                Some((_, result)) => break result,
-                None => sleep(RESULT_TIMEOUT).await,
-            }
-        };
+        let (_, mut result) = self.start_check(pin, CLIENT_CHECKS_MAX, false)?;
         self.ledger().set_examined(seq);
         let ended = result.wait_for(Option::is_some);
-        let Ok(Some(Err(error))) = ended.await.map(|found| found.clone()) else {
-            return Ok(());
-        };
-        if error != IpfsError::NotPinned {
-            return Err(error);
+        let found = ended.await.ok()?.clone()?;
+        if found == Err(IpfsError::NotPinned) {
+            self.tracker().recover(cid).await;
         }
-        self.tracker().recover(cid).await;
-        Ok(())
+        Some(found)
     }
 
     /// Returns the phase of a pin on this peer.

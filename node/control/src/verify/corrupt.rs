@@ -32,6 +32,7 @@ pub(super) fn add(cluster: &Cluster, cid: Cid) -> bool {
     let is_new = cluster.ledger().suspects.add_block(cid, wall_clock());
     if is_new {
         tracing::error!(%cid, "IPFS node has corrupt block");
+        cluster.ledger().forget_hashes();
         cluster.verifier().passes.set_suspect();
         cluster.report_damage();
     }

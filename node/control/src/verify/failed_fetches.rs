@@ -1,7 +1,7 @@
 //! Hashes the copies that other members fail to fetch, because Kubo does not tell that it lacks a wanted block.
 //!
 //! The cause can also be the network, and concern all pins. The peer therefore hashes one copy at a time, rests after
-//! it, and repeats it only after a change of the pin, after damage, or after a day.
+//! it, and repeats it only after a change of the pin, after damage, or in the next period of a day or more.
 
 use std::time::Duration;
 
@@ -63,7 +63,8 @@ async fn examine_page(
 
 /// Hashes a copy. An outage during the read uses up an attempt, too, because the read may have caused it.
 async fn examine(cluster: &Cluster, seq: PinSeq, rate: &Throttle) -> Result<(), ClusterError> {
-    for _ in 0..ATTEMPTS_MAX {
+    let mut attempts = 0;
+    while attempts < ATTEMPTS_MAX {
         rate.wait().await;
         while is_repair_paused(cluster).await? || cluster.ipfs().id().await.is_err() {
             sleep(INTERVAL).await;
@@ -73,13 +74,19 @@ async fn examine(cluster: &Cluster, seq: PinSeq, rate: &Throttle) -> Result<(), 
             break;
         };
         let (cid, started_at) = (pin.spec.cid, Instant::now());
-        let Err(error @ IpfsError::Unreachable(_)) = cluster.examine_for_fetch(pin).await else {
-            // A release can join the check, so the reads themselves have no pauses.
-            sleep(REST_MAX.min(started_at.elapsed() * SCHEDULED_REST)).await;
+        let Some(found) = cluster.examine_for_fetch(pin).await else {
+            sleep(INTERVAL).await;
+            continue;
+        };
+        // A release can join the check, so the reads themselves have no pauses.
+        let rest = REST_MAX.min(started_at.elapsed() * SCHEDULED_REST);
+        let Err(error @ IpfsError::Unreachable(_)) = found else {
+            sleep(rest).await;
             break;
         };
         tracing::warn!(%cid, %error, "failed to hash copy after failed fetch");
-        sleep(INTERVAL).await;
+        attempts += 1;
+        sleep(rest.max(INTERVAL)).await;
     }
     Ok(())
 }

@@ -60,7 +60,7 @@ struct Sets {
     wanted_since: Option<Instant>,
     /// Last request of such a client. Expired periods stay while it asks.
     wanted_at: Option<Instant>,
-    /// Copies that are being hashed, and whose pins have not changed since.
+    /// Copies that are being hashed, without a change of their pins or any new damage since.
     unchanged: RoaringTreemap,
     /// Copies whose hash a failed fetch has started, and which have neither changed nor lost a block since.
     examined: RoaringTreemap,
@@ -135,7 +135,7 @@ impl CopyLedger {
         self.sets.lock().unchanged.insert(seq.0);
     }
 
-    /// Records that the blocks were whole, unless the pin changed after [`Self::start_hashing`].
+    /// Records that the blocks were whole, unless a change or damage has followed [`Self::start_hashing`].
     ///
     /// The hash of a huge copy counts for twice its `read_time`. Otherwise the holders of the pin might
     /// never have valid hashes at the same time.
@@ -199,6 +199,14 @@ impl CopyLedger {
         }
     }
 
+    /// Requires a new hash of each copy, because any of them may have a block that is newly known to be bad.
+    pub(super) fn forget_hashes(&self) {
+        let mut sets = self.sets.lock();
+        sets.hashed.clear();
+        sets.unchanged.clear();
+        sets.updates.clear();
+    }
+
     /// Records that the failed fetch of another member has started the hash of a copy.
     pub(super) fn set_examined(&self, seq: PinSeq) {
         self.sets.lock().examined.insert(seq.0);
@@ -233,9 +241,13 @@ impl CopyLedger {
     /// Adds damaged copies, which the tracker then repairs.
     pub(crate) fn add_damaged(&self, seqs: &RoaringTreemap) {
         let mut sets = self.sets.lock();
+        let is_new = !seqs.is_subset(&sets.damaged);
         sets.damaged |= seqs;
         sets.untracked |= seqs;
         drop(sets);
+        if is_new {
+            self.forget_hashes();
+        }
         self.damage_added.notify_one();
     }
 
@@ -363,6 +375,8 @@ impl Hashing<'_> {
         // Damage that another walk found meanwhile may be newer than this read.
         if self.is_known {
             self.ledger.remove_damaged(self.seq);
+        } else if self.ledger.is_damaged(self.seq) {
+            return;
         }
         self.ledger
             .suspects
@@ -430,6 +444,19 @@ mod tests {
             !ledger.is_hashed(seq, None),
             "the read began before the change"
         );
+    }
+
+    #[tokio::test]
+    async fn new_damage_requires_new_hashes_of_other_copies() {
+        let (ledger, damaged) = (CopyLedger::default(), [3].into_iter().collect());
+        for is_known in [false, true] {
+            hash(&ledger, 1);
+            ledger.start_hashing(PinSeq(2));
+            ledger.add_damaged(&damaged);
+            ledger.set_hashed(PinSeq(2), Duration::ZERO);
+            let counts = [1, 2].map(|seq| ledger.is_hashed(PinSeq(seq), None));
+            assert_eq!(counts, [is_known; 2]);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -82,6 +82,7 @@ impl Cluster {
         let (verifier, now) = (self.verifier(), is_aborted.then_some(repaired));
         let before = std::mem::replace(&mut *verifier.aborted_at.lock(), now);
         if is_aborted && before != now {
+            self.ledger().forget_hashes();
             verifier.passes.set_suspect();
         }
     }

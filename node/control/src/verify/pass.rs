@@ -36,6 +36,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{
     Settings,
+    ledger::Hashing,
     selection::{Position, Selected, SelectedCopies},
 };
 use crate::{
@@ -324,10 +325,40 @@ impl Run<'_> {
             true => Repair::Replace,
             false => Repair::Fetch,
         };
-        let was_lost = cluster.own_phase(seq) == Some(PinPhase::UnexpectedlyUnpinned);
+        let (report, is_known) = loop {
+            let hashing = self.hashing(&pin, repair);
+            let report = match hashing.run().await {
+                Err(IpfsError::NotPinned) => return Ok(Examined::Gone),
+                report => report?,
+            };
+            // Damage that another reader has found meanwhile needs a second read, which knows it.
+            if hashing.is_known || report.lost > 0 || !cluster.ledger().is_damaged(seq) {
+                break (report, hashing.is_known);
+            }
+        };
+        if report.damage.is_some() && !is_known {
+            // Pins outside of the selection may have the same blocks.
+            let started_at = self.pass.record.lock().started_at;
+            cluster.verifier().passes.ensure_pass_since(started_at);
+        }
+        if report.lost > 0 {
+            return Ok(Examined::Damaged(report.damage.unwrap_or_default()));
+        }
+        if is_known {
+            // The status of the pin follows without the delay of a retry.
+            cluster.tracker().recover(cid).await;
+        }
+        Ok(match report.repaired > 0 || is_known {
+            true => Examined::Repaired,
+            false => Examined::Whole,
+        })
+    }
+
+    fn hashing<'a>(&'a self, pin: &'a Pin, repair: Repair) -> Hashing<'a> {
+        let (cluster, seq) = (self.cluster, pin.seq);
         let ledger = cluster.ledger();
         let mut hashing = ledger.hashing(&**cluster.ipfs(), seq, &pin.spec, repair);
-        hashing.is_known |= was_lost;
+        hashing.is_known |= cluster.own_phase(seq) == Some(PinPhase::UnexpectedlyUnpinned);
         hashing.walk.whole = Some(&self.whole).filter(|_| !hashing.is_known);
         hashing.walk.counters.push(&self.pass.bytes);
         hashing.walk.rest = self.rest();
@@ -336,25 +367,7 @@ impl Run<'_> {
         } = *self.pass.record.lock();
         hashing.walk.after_packs =
             (pack.is_some() && !hashing.is_known).then_some((started_at, &self.turns));
-        let report = match hashing.run().await {
-            Err(IpfsError::NotPinned) => return Ok(Examined::Gone),
-            report => report?,
-        };
-        if report.damage.is_some() && !hashing.is_known {
-            // Pins outside of the selection may have the same blocks.
-            cluster.verifier().passes.ensure_pass_since(started_at);
-        }
-        if report.lost > 0 {
-            return Ok(Examined::Damaged(report.damage.unwrap_or_default()));
-        }
-        if hashing.is_known {
-            // The status of the pin follows without the delay of a retry.
-            cluster.tracker().recover(cid).await;
-        }
-        Ok(match report.repaired > 0 || hashing.is_known {
-            true => Examined::Repaired,
-            false => Examined::Whole,
-        })
+        hashing
     }
 
     /// Returns whether another connected member reports a copy. Without one, a corrupt block may be
