@@ -371,6 +371,38 @@ pub(crate) fn release_after_shared_damage() {
     });
 }
 
+/// The peer that stays finds a corrupt block in a confirmed copy, while another pin delays the removal.
+pub(crate) fn removal_after_damage() {
+    run_test(async {
+        let nodes = [(); 2].map(|()| KuboDaemon::isolated());
+        let setup = setup(2, &nodes)
+            .with_env("CLUSTER_IPFSHTTP_CHECKINTERVAL", "0s")
+            .with_env("CLUSTER_IPFSHTTP_PINTIMEOUT", "5s");
+        let cluster = Cluster::start(setup).await;
+        let stays = cluster.leader().await;
+        let (peer, leaving) = (&cluster.peers[stays], &cluster.peers[1 - stays]);
+        let obstacle = nodes[1 - stays].run(&["add", "-Q", &write_file(leaving).0]);
+        let (path, data) = write_file(peer);
+        let [cid, _] = nodes.each_ref().map(|kubo| kubo.run(&["add", "-Q", &path]));
+        for (root, copies) in [(&cid, 2), (&obstacle, 1)] {
+            assert_eq!(peer.ctl(&["pin", "add", "--replication=-1", root]).0, 0);
+            cluster.wait_for_status(stays, root, "pinned", copies).await;
+        }
+        assert_eq!(peer.ctl(&["peers", "rm", &leaving.name]).0, 0);
+        peer.wait_for_ctl(&["overview"], "other peers fail to fetch")
+            .await;
+        let blocks = nodes[stays].repo().join("blocks");
+        flip_stored_bit(&blocks, &data[300_000..300_032]);
+        assert_ne!(peer.ctl(&["cat", &cid]).0, 0);
+        peer.wait_for_ctl(&["overview"], "corrupt block").await;
+        assert_eq!(peer.ctl(&["pin", "rm", &obstacle]).0, 0);
+        cluster
+            .wait_for_status(stays, &cid, "unexpectedly_unpinned", 1)
+            .await;
+        assert!(peer.ctl(&["peers", "ls"]).1.contains(&leaving.name));
+    });
+}
+
 /// Starts a peer with Kubo, and one with an embedded node that soon gives up a fetch.
 async fn start_with_fetcher(kubo_port: u16) -> Cluster {
     let setup = Setup::with_peers(2)

@@ -267,6 +267,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         lost_blocks::release_after_shared_damage,
     ),
     (
+        "removal_needs_a_new_hash_after_damage_in_kubo",
+        KUBO,
+        lost_blocks::removal_after_damage,
+    ),
+    (
         "collection_of_kubo_keeps_a_lost_copy_next_to_a_damaged_one",
         KUBO,
         lost_blocks::collect_next_to_damaged_copy,

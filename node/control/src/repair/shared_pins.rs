@@ -15,7 +15,10 @@ use ipfs_cluster_protocol::{
 use roaring::RoaringBitmap;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Cluster, ClusterError, leader::last_copies::RENEWAL_AGE};
+use crate::cluster::{
+    Cluster, ClusterError,
+    leader::{damage_watch::DamageWatch, last_copies::RENEWAL_AGE},
+};
 
 /// Time for queries in each round of the repair.
 const ROUND_TIME: Duration = Duration::from_millis(300);
@@ -43,6 +46,7 @@ struct LeavingMember {
 pub(super) struct SharedPins {
     leaving: BTreeMap<MemberNo, LeavingMember>,
     checks: SharedPinChecks,
+    damage: DamageWatch,
     /// Start of the queries in `checks`.
     started_at: Option<Instant>,
     /// Number of pins that may be lost with each leaving member.
@@ -99,6 +103,9 @@ impl SharedPins {
             return Ok(());
         }
         self.update_leaving(cluster, members).await?;
+        for member in self.damage.newly_damaged(cluster.leader(), members) {
+            self.checks.forget_copies(member);
+        }
         let departure = self.departure(cluster, members);
         let peers = members.iter().map(|m| (m.number, m.peer.clone()));
         let peers: Arc<BTreeMap<MemberNo, PeerId>> = Arc::new(peers.collect());

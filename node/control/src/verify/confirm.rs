@@ -147,19 +147,25 @@ impl Cluster {
                 ))),
             };
         }
-        let found = if self.ledger().is_damaged(seq) {
+        let ledger = self.ledger();
+        let found = if ledger.is_damaged(seq) {
             Ok(Some("its repair has not ended".to_owned()))
-        } else if self.ledger().is_hashed(seq, since) {
+        } else if ledger.suspects.is_full() {
+            let reason =
+                "Kubo has too many corrupt blocks; `ipfs-cluster-ctl overview` names the next step";
+            return Ok(Confirmation::Unknown(reason.to_owned()));
+        } else if ledger.is_hashed(seq, since) {
             self.lost_since_hash(cid).await
-        } else if let Some(found) = self.check_copy(pin, since, checks_max).await
-            // A change of the pin, or damage that another reader finds, outdates the read.
-            && (found != Ok(None) || self.ledger().is_hashed(seq, None))
-        {
+        } else if let Some(found) = self.check_copy(pin, since, checks_max).await {
             found
         } else {
             return Ok(Confirmation::Reading);
         };
         match found {
+            // A change of the pin or new damage has outdated the hash meanwhile.
+            Ok(None) if !ledger.is_hashed(seq, None) && !ledger.is_hashed(seq, since) => {
+                Ok(Confirmation::Reading)
+            }
             Ok(None) => Ok(Confirmation::Hashed),
             Ok(Some(damage)) => Ok(Confirmation::Unknown(format!(
                 "pin {cid} is incomplete: {damage}"

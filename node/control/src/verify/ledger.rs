@@ -200,11 +200,10 @@ impl CopyLedger {
     }
 
     /// Requires a new hash of each copy, because any of them may have a block that is newly known to be bad.
-    pub(super) fn forget_hashes(&self) {
+    pub(crate) fn forget_hashes(&self) {
         let mut sets = self.sets.lock();
         sets.hashed.clear();
         sets.unchanged.clear();
-        sets.updates.clear();
     }
 
     /// Records that the failed fetch of another member has started the hash of a copy.
@@ -255,7 +254,10 @@ impl CopyLedger {
     /// missing blocks, and their cause may have damaged the others.
     pub(crate) fn set_incomplete(&self, seq: PinSeq) {
         self.forget_hash(seq);
-        self.sets.lock().damaged.insert(seq.0);
+        let is_new = self.sets.lock().damaged.insert(seq.0);
+        if is_new {
+            self.forget_hashes();
+        }
     }
 
     /// Ends the damage of a copy that is whole, or that this peer no longer holds.
@@ -448,11 +450,14 @@ mod tests {
 
     #[tokio::test]
     async fn new_damage_requires_new_hashes_of_other_copies() {
-        let (ledger, damaged) = (CopyLedger::default(), [3].into_iter().collect());
-        for is_known in [false, true] {
+        let ledger = CopyLedger::default();
+        for (damaged, is_known) in [(3, false), (3, true), (4, false), (4, true)] {
             hash(&ledger, 1);
             ledger.start_hashing(PinSeq(2));
-            ledger.add_damaged(&damaged);
+            match damaged {
+                3 => ledger.add_damaged(&[damaged].into_iter().collect()),
+                _ => ledger.set_incomplete(PinSeq(damaged)),
+            }
             ledger.set_hashed(PinSeq(2), Duration::ZERO);
             let counts = [1, 2].map(|seq| ledger.is_hashed(PinSeq(seq), None));
             assert_eq!(counts, [is_known; 2]);

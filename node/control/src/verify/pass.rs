@@ -331,16 +331,16 @@ impl Run<'_> {
                 Err(IpfsError::NotPinned) => return Ok(Examined::Gone),
                 report => report?,
             };
+            if report.damage.is_some() && !hashing.is_known {
+                // Pins outside of the selection may have the same blocks.
+                let started_at = self.pass.record.lock().started_at;
+                cluster.verifier().passes.ensure_pass_since(started_at);
+            }
             // Damage that another reader has found meanwhile needs a second read, which knows it.
             if hashing.is_known || report.lost > 0 || !cluster.ledger().is_damaged(seq) {
                 break (report, hashing.is_known);
             }
         };
-        if report.damage.is_some() && !is_known {
-            // Pins outside of the selection may have the same blocks.
-            let started_at = self.pass.record.lock().started_at;
-            cluster.verifier().passes.ensure_pass_since(started_at);
-        }
         if report.lost > 0 {
             return Ok(Examined::Damaged(report.damage.unwrap_or_default()));
         }

@@ -120,6 +120,12 @@ impl Suspects {
         matches!(self.first_block(), Some((_, false)))
     }
 
+    /// Returns whether Kubo has so many corrupt blocks that a further one does not count as new.
+    pub(super) fn is_full(&self) -> bool {
+        let state = self.state.lock();
+        !state.are_gone && state.blocks.len() >= BLOCKS_MAX
+    }
+
     /// Records that Kubo has a corrupt block. Returns whether the block is new.
     pub(super) fn add_block(&self, cid: Cid, now: Timestamp) -> bool {
         let mut state = self.state.lock();
@@ -258,6 +264,16 @@ mod tests {
         (3..ROOTS_MAX + 2).for_each(|n| drop(suspects.begin_pin(cid(n))));
         let kept = [1, 2, 3, 4].map(|n| suspects.has_root(&cid(n)));
         assert_eq!(kept, [true, true, false, true]);
+    }
+
+    #[test]
+    fn each_further_block_is_new_until_the_list_is_full() {
+        let suspects = Suspects::default();
+        let add = |n| (suspects.is_full(), suspects.add_block(cid(n), Timestamp(1)));
+        assert!((0..BLOCKS_MAX).all(|n| add(n) == (false, true)));
+        assert_eq!(add(BLOCKS_MAX), (true, false));
+        suspects.set_missing(&suspects.blocks());
+        assert_eq!(add(BLOCKS_MAX), (false, true));
     }
 
     #[test]

@@ -120,6 +120,12 @@ impl SharedPinChecks {
         }
     }
 
+    /// Lets a member confirm its copies again.
+    #[doc(hidden)]
+    pub fn forget_copies(&mut self, member: MemberNo) {
+        self.held.remove(&member);
+    }
+
     /// Returns the pins of a segment without a confirmed copy on a staying member.
     fn unconfirmed(
         &self,

@@ -1,7 +1,7 @@
 //! Checks that no pin leaves the cluster together with a member.
 //!
 //! The status tables only select the peers to ask. A copy counts after its holder has confirmed it
-//! (`HasPin`), and while the holder is an available member, is allocated and still reports the copy.
+//! (`HasPin`), and while the holder is an available member, is allocated, still reports the copy and reports no new damage.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +29,7 @@ use ipfs_cluster_protocol::{
 use roaring::RoaringBitmap;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Leader;
+use super::{Leader, damage_watch::DamageWatch};
 use crate::{
     cluster::{Cluster, Sender, trash::lost::Search},
     monitor::StoreFault,
@@ -111,6 +111,7 @@ pub(crate) struct LastCopyCheck {
     first_new: PinSeq,
     /// Pins that other members have confirmed.
     confirmed: Arc<BTreeMap<MemberNo, SeqSet>>,
+    damage: DamageWatch,
     /// Start of the queries for these pins. `None` after their renewal.
     started_at: Option<Instant>,
     /// Failed pins of which the member has confirmed that it stores nothing.
@@ -274,6 +275,7 @@ impl Leader {
             sets: vec![PinSet::Allocated(member.number), PinSet::Everywhere],
             first_new: header.next_seq,
             confirmed: Arc::default(),
+            damage: DamageWatch::default(),
             started_at: Some(Instant::now()),
             absent: SeqSet::default(),
             trash_up_to: None,
@@ -319,6 +321,9 @@ impl Leader {
         deadline: Instant,
     ) -> Result<Option<LastCopies>, WriteError> {
         let others = self.other_stores(&check.member.peer).await?;
+        for member in check.damage.newly_damaged(self, &others) {
+            Arc::make_mut(&mut check.confirmed).remove(&member);
+        }
         // Queries are useless while a pin has no other copy at all.
         for unconfirmed in [false, true] {
             let mut found = LastCopies {

@@ -6,6 +6,7 @@
 //! A cluster that an older version formed has a lower feature level. [`feature_level`] raises the
 //! level when every member supports it, or a client does with its first use of a newer feature.
 
+pub(crate) mod damage_watch;
 pub(super) mod decision;
 pub mod expiry;
 pub mod feature_level;
