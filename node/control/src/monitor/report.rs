@@ -7,6 +7,7 @@ use ipfs_cluster_protocol::{
     id::PeerId,
     placement::Availability,
     state::Member,
+    time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::Instant};
@@ -31,6 +32,9 @@ pub(crate) struct PeerReport {
     /// Whether the IPFS node is Kubo, whose collection the cluster never starts by itself.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_kubo: bool,
+    /// Last time since its start at which the peer found new damage, and forgot its hashes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) damaged_at: Option<Timestamp>,
 }
 
 /// Problem that only the affected member can detect. Its step needs no quorum.

@@ -159,7 +159,8 @@ impl Repairer {
             None => {
                 tracing::info!(%peer, name = member.name, "removing drained member");
                 let deadline = Instant::now() + REMOVAL_TIMEOUT;
-                match leader.remove_checked(&mut check, members, deadline).await {
+                let needed = &self.shared_pins.damage;
+                match leader.remove_checked(&mut check, needed, deadline).await {
                     Ok(Ok(_)) => return Ok(()),
                     Ok(Err(_)) => {}
                     Err(e) => tracing::warn!(%peer, error = %e, "failed to remove drained member"),

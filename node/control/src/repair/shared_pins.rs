@@ -46,7 +46,7 @@ struct LeavingMember {
 pub(super) struct SharedPins {
     leaving: BTreeMap<MemberNo, LeavingMember>,
     checks: SharedPinChecks,
-    damage: DamageWatch,
+    pub(super) damage: DamageWatch,
     /// Start of the queries in `checks`.
     started_at: Option<Instant>,
     /// Number of pins that may be lost with each leaving member.
@@ -103,10 +103,13 @@ impl SharedPins {
             return Ok(());
         }
         self.update_leaving(cluster, members).await?;
-        for member in self.damage.newly_damaged(cluster.leader(), members) {
+        let departure = self.departure(cluster, members);
+        let staying = members
+            .iter()
+            .filter(|m| departure.staying.contains(&m.number));
+        for member in self.damage.update(cluster.leader(), staying) {
             self.checks.forget_copies(member);
         }
-        let departure = self.departure(cluster, members);
         let peers = members.iter().map(|m| (m.number, m.peer.clone()));
         let peers: Arc<BTreeMap<MemberNo, PeerId>> = Arc::new(peers.collect());
         let started_at = Instant::now();

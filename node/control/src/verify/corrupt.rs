@@ -83,15 +83,18 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
     if blocks.is_empty() {
         return;
     }
+    let was_full = suspects.is_full();
     for cid in blocks {
         let read_at = wall_clock();
         match timeout(CHECK_INTERVAL, stored.read_large(&cid)).await {
             Ok(Ok(Some(BlockState::Whole(_)))) => suspects.remove_block(cid),
             Ok(Ok(Some(BlockState::Missing))) => missing.push(cid),
-            // One block keeps the warning, so the others need no read yet.
             Ok(Ok(_)) => {
                 suspects.set_kept(read_at);
-                break;
+                // One block keeps the warning, so the others need a read only to make room.
+                if !was_full {
+                    break;
+                }
             }
             Ok(Err(IpfsError::Rejected(_))) => {}
             _ => break,
@@ -99,6 +102,10 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
     }
     if let Some(since) = suspects.set_missing(&missing) {
         cluster.verifier().passes.ensure_pass_since(since);
+    }
+    if was_full && !suspects.is_full() {
+        // Further blocks have not counted as new.
+        cluster.ledger().forget_hashes();
     }
     if let Some(started_at) = verified_at {
         suspects.set_verified(started_at, wall_clock());

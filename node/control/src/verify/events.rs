@@ -71,7 +71,10 @@ pub(super) async fn follow_blocks(cluster: &Cluster, searches: mpsc::Sender<(Cid
     let mut blocks = cluster.ipfs().stored_blocks().events();
     loop {
         let (is_repaired, detail) = match blocks.recv().await {
-            Ok(BlockEvent::Corrupt(cid)) => (false, format!("block {cid} is corrupt")),
+            Ok(BlockEvent::Corrupt(cid)) => {
+                cluster.ledger().forget_hashes();
+                (false, format!("block {cid} is corrupt"))
+            }
             Ok(BlockEvent::KeptCorrupt(cid)) if corrupt::add(cluster, cid) => {
                 (false, format!("block {cid} is corrupt"))
             }
@@ -87,6 +90,17 @@ pub(super) async fn follow_blocks(cluster: &Cluster, searches: mpsc::Sender<(Cid
         let event = DamageEvent::new(is_repaired, None, detail);
         cluster.ledger().events.push(event);
     }
+}
+
+/// Follows the damage that the IPFS node cannot attribute to a block. Never returns.
+pub(super) async fn follow_reports(cluster: &Cluster) {
+    let mut reports = cluster.ipfs().damage_reports();
+    while reports.changed().await.is_ok() {
+        if cluster.ipfs().has_found_damage() {
+            cluster.ledger().forget_hashes();
+        }
+    }
+    pending().await
 }
 
 /// Sends the events to all members. A member that is down misses them. Never returns.

@@ -18,7 +18,9 @@ use ipfs_cluster_protocol::{
     id::{Cid, PinSeq},
     pin::{PinSpec, PinType},
     rpc::DamageEvent,
+    time::Timestamp,
 };
+use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 use roaring::RoaringTreemap;
 use tokio::{sync::Notify, time::Instant};
@@ -65,6 +67,7 @@ struct Sets {
     /// Copies whose hash a failed fetch has started, and which have neither changed nor lost a block since.
     examined: RoaringTreemap,
     damaged: RoaringTreemap,
+    damaged_at: Option<Timestamp>,
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
     lost_blocks: LinkedHashMap<PinSeq, Cid>,
@@ -200,10 +203,17 @@ impl CopyLedger {
     }
 
     /// Requires a new hash of each copy, because any of them may have a block that is newly known to be bad.
-    pub(crate) fn forget_hashes(&self) {
+    pub(super) fn forget_hashes(&self) {
         let mut sets = self.sets.lock();
         sets.hashed.clear();
         sets.unchanged.clear();
+        sets.updates.clear();
+        sets.damaged_at = Some(wall_clock());
+    }
+
+    /// Returns the time of the last [`Self::forget_hashes`], which outdates the confirmations that the leader keeps.
+    pub(crate) fn damaged_at(&self) -> Option<Timestamp> {
+        self.sets.lock().damaged_at
     }
 
     /// Records that the failed fetch of another member has started the hash of a copy.

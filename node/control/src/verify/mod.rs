@@ -106,6 +106,7 @@ pub async fn load(cluster: Cluster, settings: Settings, env: Env) -> BoxFuture<'
         tokio::join!(
             passes::run(&cluster, &settings, file, &rate),
             events::follow_blocks(&cluster, searches),
+            events::follow_reports(&cluster),
             corrupt::ask_members(&cluster, searched),
             corrupt::follow(&cluster),
             failed_fetches::follow(&cluster, &rate),

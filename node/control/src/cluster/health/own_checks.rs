@@ -111,10 +111,9 @@ impl Cluster {
 
     /// Reports damage of the store from its discovery on. The status of its pins follows only after a check of all.
     pub(crate) fn report_damage(&self) {
-        let problem = self.damage_problem();
-        self.0
-            .monitor
-            .report_problem(ProblemCode::ContentLost, problem);
+        let (monitor, damaged_at) = (&self.0.monitor, self.ledger().damaged_at());
+        monitor.report(|report| report.damaged_at = damaged_at);
+        monitor.report_problem(ProblemCode::ContentLost, self.damage_problem());
     }
 
     pub(super) fn damage_problem(&self) -> Option<OwnProblem> {

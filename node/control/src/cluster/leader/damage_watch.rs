@@ -1,65 +1,48 @@
-//! Notices when a member reports further damage. The bad block can belong to any copy that the member has confirmed.
+//! Notices when a member reports new damage. The bad block can belong to any copy that the member has confirmed.
 
 use std::collections::BTreeMap;
 
-use ipfs_cluster_protocol::{api::overview::ProblemCode, id::MemberNo, state::Member};
+use ipfs_cluster_protocol::{id::MemberNo, state::Member, time::Timestamp};
 
 use super::Leader;
 
-/// Damage that a member reports.
+/// Members that confirm copies.
 #[derive(Debug, Default)]
-struct Damage {
-    lost_pins: u64,
-    /// Warning about blocks whose pins are not known yet.
-    warning: Option<String>,
+pub(crate) struct DamageWatch {
+    /// Last damage of each member. A member keeps its confirmations during an outage, so its entry stays, too.
+    damaged_at: BTreeMap<MemberNo, Option<Timestamp>>,
+    /// Members whose confirmations count now.
+    counted: Vec<MemberNo>,
 }
-
-impl Damage {
-    fn exceeds(&self, earlier: &Self) -> bool {
-        self.lost_pins > earlier.lost_pins
-            || (self.warning.is_some() && self.warning != earlier.warning)
-    }
-}
-
-/// Damage of the members at the last call.
-#[derive(Debug, Default)]
-pub(crate) struct DamageWatch(BTreeMap<MemberNo, Damage>);
 
 impl DamageWatch {
-    /// Returns the members that have to confirm their copies again.
-    pub(crate) fn newly_damaged(&mut self, leader: &Leader, members: &[Member]) -> Vec<MemberNo> {
-        let mut damaged = Vec::new();
-        for Member { number, peer, .. } in members {
-            let mut problems = leader.0.monitor.report_of(peer).problems;
-            let damage = Damage {
-                lost_pins: leader.0.tables.read(|tables| tables.lost_pins(peer)),
-                warning: problems
-                    .remove(&ProblemCode::ContentLost)
-                    .map(|p| p.message),
-            };
-            let known = self.0.entry(*number).or_default();
-            if damage.exceeds(known) {
-                damaged.push(*number);
+    /// Sets the members whose confirmations count. Returns those that have to repeat them.
+    pub(crate) fn update<'a>(
+        &mut self,
+        leader: &Leader,
+        members: impl IntoIterator<Item = &'a Member>,
+    ) -> Vec<MemberNo> {
+        self.counted.clear();
+        let mut outdated = Vec::new();
+        for member in members {
+            let at = damaged_at(leader, member);
+            if self.damaged_at.insert(member.number, at) != Some(at) {
+                outdated.push(member.number);
             }
-            *known = damage;
+            self.counted.push(member.number);
         }
-        damaged
+        outdated
+    }
+
+    /// Returns whether all counted members are among `members`, and have reported no damage since the update.
+    pub(super) fn is_current(&self, leader: &Leader, members: &[Member]) -> bool {
+        self.counted.iter().all(|number| {
+            let member = members.iter().find(|member| member.number == *number);
+            member.map(|member| damaged_at(leader, member)) == self.damaged_at.get(number).copied()
+        })
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_further_damage_counts() {
-        let damage = |lost_pins, warning: Option<&str>| Damage {
-            lost_pins,
-            warning: warning.map(str::to_owned),
-        };
-        let earlier = damage(2, Some("a"));
-        let later = [(2, Some("a")), (1, None), (3, None), (2, Some("b"))];
-        let exceeds = later.map(|(pins, warning)| damage(pins, warning).exceeds(&earlier));
-        assert_eq!(exceeds, [false, false, true, true]);
-    }
+fn damaged_at(leader: &Leader, member: &Member) -> Option<Timestamp> {
+    leader.0.monitor.report_of(&member.peer).damaged_at
 }

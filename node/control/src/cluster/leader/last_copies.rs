@@ -111,7 +111,7 @@ pub(crate) struct LastCopyCheck {
     first_new: PinSeq,
     /// Pins that other members have confirmed.
     confirmed: Arc<BTreeMap<MemberNo, SeqSet>>,
-    damage: DamageWatch,
+    pub(super) damage: DamageWatch,
     /// Start of the queries for these pins. `None` after their renewal.
     started_at: Option<Instant>,
     /// Failed pins of which the member has confirmed that it stores nothing.
@@ -321,7 +321,7 @@ impl Leader {
         deadline: Instant,
     ) -> Result<Option<LastCopies>, WriteError> {
         let others = self.other_stores(&check.member.peer).await?;
-        for member in check.damage.newly_damaged(self, &others) {
+        for member in check.damage.update(self, &others) {
             Arc::make_mut(&mut check.confirmed).remove(&member);
         }
         // Queries are useless while a pin has no other copy at all.

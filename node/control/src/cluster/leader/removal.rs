@@ -24,6 +24,7 @@ use tokio::{
 
 use super::{
     Leader, NOTHING_TO_WRITE,
+    damage_watch::DamageWatch,
     last_copies::{LastCopies, LastCopyCheck},
 };
 
@@ -140,18 +141,21 @@ impl Leader {
         Box::pin(async {
             match self.wait_for_copies(&mut check, confirmed_by).await? {
                 Some(found) => Ok(Err(found)),
-                None => self.remove_checked(&mut check, &[], deadline).await,
+                None => {
+                    self.remove_checked(&mut check, &DamageWatch::default(), deadline)
+                        .await
+                }
             }
         })
         .await
     }
 
     /// Removes another member if a check that has passed still passes. The caller relies on copies
-    /// of the members in `needed`, so the removal fails if one of them has left.
+    /// of the members in `needed`, so the removal fails if one of them has left or reports new damage.
     pub(crate) async fn remove_checked(
         &self,
         check: &mut LastCopyCheck,
-        needed: &[Member],
+        needed: &DamageWatch,
         deadline: Instant,
     ) -> CheckedRemoval {
         let _only = self.start_removal(deadline).await?;
@@ -168,9 +172,9 @@ impl Leader {
             return Ok(Err(found));
         }
         let members = self.read_state(query::members).await?;
-        let is_member = |known: &Member| members.iter().any(|m| m.number == known.number);
-        if status.borrow().term != term || !needed.iter().all(is_member) {
-            let reason = "the leader or the members changed during the removal";
+        let is_current = |watch: &DamageWatch| watch.is_current(self, &members);
+        if status.borrow().term != term || !is_current(needed) || !is_current(&check.damage) {
+            let reason = "the leader, the members or their copies changed during the removal";
             return Err(WriteError::Unavailable(reason.to_owned()));
         }
         self.commit_removal(peer, is_drained, deadline)

@@ -109,9 +109,6 @@ impl Reconciler {
     /// Starts a check of all pins.
     pub(super) fn start_content_check(&mut self, damage: u64) {
         let checks = &mut self.content_checks;
-        if damage > checks.handled_damage {
-            self.context.ledger.forget_hashes();
-        }
         checks.handled_damage = damage;
         checks.is_requested = false;
         checks.running = Some(Run {
