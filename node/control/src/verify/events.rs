@@ -1,6 +1,7 @@
 //! Turns damage and its repair into events of all members, log lines and metrics.
 
 use std::{
+    collections::BTreeSet,
     future::pending,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
@@ -25,6 +26,8 @@ use crate::cluster::Cluster;
 /// other events. The metrics count further damage, too.
 const EVENTS_PER_PERIOD_MAX: usize = 200;
 const BUDGET_PERIOD: Duration = Duration::from_secs(600);
+/// Maximum number of remembered corrupt blocks of the embedded node.
+const UNREPLACED_MAX: usize = 4096;
 /// Timeout for sending a request to a member.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -69,22 +72,36 @@ impl EventQueue {
 /// Reports the corrupt blocks that any reader of the IPFS node finds. Never returns.
 pub(super) async fn follow_blocks(cluster: &Cluster, searches: mpsc::Sender<(Cid, Cid)>) {
     let mut blocks = cluster.ipfs().stored_blocks().events();
+    // A store that cannot write reports the same block at each read.
+    let mut unreplaced = BTreeSet::new();
     loop {
         let (is_repaired, detail) = match blocks.recv().await {
             Ok(BlockEvent::Corrupt(cid)) => {
-                cluster.ledger().forget_hashes();
+                if unreplaced.len() >= UNREPLACED_MAX {
+                    unreplaced.clear();
+                }
+                if unreplaced.insert(cid) {
+                    cluster.ledger().forget_hashes();
+                }
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::KeptCorrupt(cid)) if corrupt::add(cluster, cid) => {
                 (false, format!("block {cid} is corrupt"))
             }
-            Ok(BlockEvent::Replaced(cid)) => (true, format!("block {cid} is replaced")),
+            Ok(BlockEvent::Replaced(cid)) => {
+                unreplaced.remove(&cid);
+                (true, format!("block {cid} is replaced"))
+            }
             Ok(BlockEvent::Searched { cid, root }) => {
                 // If the queue is full, a later read reports the block again.
                 let _ = searches.try_send((cid, root));
                 continue;
             }
-            Ok(_) | Err(RecvError::Lagged(_)) => continue,
+            Ok(_) => continue,
+            Err(RecvError::Lagged(_)) => {
+                forget_hashes_if_damaged(cluster);
+                continue;
+            }
             Err(RecvError::Closed) => return pending().await,
         };
         let event = DamageEvent::new(is_repaired, None, detail);
@@ -95,12 +112,18 @@ pub(super) async fn follow_blocks(cluster: &Cluster, searches: mpsc::Sender<(Cid
 /// Follows the damage that the IPFS node cannot attribute to a block. Never returns.
 pub(super) async fn follow_reports(cluster: &Cluster) {
     let mut reports = cluster.ipfs().damage_reports();
+    // The store also finds damage while it opens.
+    reports.mark_changed();
     while reports.changed().await.is_ok() {
-        if cluster.ipfs().has_found_damage() {
-            cluster.ledger().forget_hashes();
-        }
+        forget_hashes_if_damaged(cluster);
     }
     pending().await
+}
+
+fn forget_hashes_if_damaged(cluster: &Cluster) {
+    if cluster.ipfs().has_found_damage() {
+        cluster.ledger().forget_hashes();
+    }
 }
 
 /// Sends the events to all members. A member that is down misses them. Never returns.

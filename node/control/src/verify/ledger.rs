@@ -70,7 +70,8 @@ struct Sets {
     damaged_at: Option<Timestamp>,
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
-    lost_blocks: LinkedHashMap<PinSeq, Cid>,
+    /// A lost block of each copy, and the highest number of them that a walk has found.
+    lost_blocks: LinkedHashMap<PinSeq, (Cid, u64)>,
     /// Copies that were pinned by their difference to a CID, with the time.
     updates: LinkedHashMap<PinSeq, (Cid, Instant)>,
 }
@@ -270,6 +271,20 @@ impl CopyLedger {
         }
     }
 
+    /// Records a lost block of a damaged copy, and their number. More of them than before are new damage.
+    fn set_lost(&self, seq: PinSeq, block: Cid, count: u64) {
+        let mut sets = self.sets.lock();
+        let known = sets.lost_blocks.get(&seq).map_or(0, |(_, count)| *count);
+        sets.lost_blocks.insert(seq, (block, known.max(count)));
+        if sets.lost_blocks.len() > LOST_BLOCKS_MAX {
+            // The copy may have been displaced earlier, with the same damage.
+            sets.lost_blocks.pop_front();
+        } else if count > known {
+            drop(sets);
+            self.forget_hashes();
+        }
+    }
+
     /// Ends the damage of a copy that is whole, or that this peer no longer holds.
     pub(crate) fn remove_damaged(&self, seq: PinSeq) {
         let mut sets = self.sets.lock();
@@ -321,7 +336,8 @@ fn name_prefix(spec: &PinSpec) -> String {
 impl Hashing<'_> {
     /// Starts with the block that the copy lacked the last time.
     pub(crate) fn starting_at_lost_block(mut self) -> Self {
-        self.walk.suspect = self.ledger.sets.lock().lost_blocks.get(&self.seq).copied();
+        let lost = self.ledger.sets.lock().lost_blocks.get(&self.seq).copied();
+        self.walk.suspect = lost.map(|(block, _)| block);
         self
     }
 
@@ -348,13 +364,7 @@ impl Hashing<'_> {
             return Ok(report);
         };
         self.set_damaged();
-        {
-            let lost_blocks = &mut ledger.sets.lock().lost_blocks;
-            lost_blocks.insert(seq, lost_block);
-            if lost_blocks.len() > LOST_BLOCKS_MAX {
-                lost_blocks.pop_front();
-            }
-        }
+        ledger.set_lost(seq, lost_block, report.lost);
         // Other pins can contain the blocks, too, if Kubo still has their bytes.
         for cid in &report.corrupt_blocks {
             report_if_corrupt(self.node, *cid).await;
@@ -398,6 +408,9 @@ impl Hashing<'_> {
 
 #[cfg(test)]
 mod tests {
+    use ipfs_cluster_protocol::content::options::ImportOptions;
+    use ipfs_cluster_tests::import_file;
+
     use super::*;
 
     fn hash(ledger: &CopyLedger, seq: u64) {
@@ -472,6 +485,18 @@ mod tests {
             let counts = [1, 2].map(|seq| ledger.is_hashed(PinSeq(seq), None));
             assert_eq!(counts, [is_known; 2]);
         }
+    }
+
+    #[tokio::test]
+    async fn only_further_lost_blocks_of_a_copy_are_new_damage() {
+        let (root, _) = import_file(&"block".to_owned().into(), &ImportOptions::default());
+        let ledger = CopyLedger::default();
+        let is_new = [2, 1, 2, 3].map(|count| {
+            hash(&ledger, 1);
+            ledger.set_lost(PinSeq(2), root.cid, count);
+            !ledger.is_hashed(PinSeq(1), None)
+        });
+        assert_eq!(is_new, [true, false, false, true]);
     }
 
     #[tokio::test(start_paused = true)]

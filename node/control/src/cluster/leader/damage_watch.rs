@@ -26,7 +26,8 @@ impl DamageWatch {
         let mut outdated = Vec::new();
         for member in members {
             let at = damaged_at(leader, member);
-            if self.damaged_at.insert(member.number, at) != Some(at) {
+            let earlier = self.damaged_at.insert(member.number, at);
+            if earlier.is_some_and(|earlier| earlier != at) {
                 outdated.push(member.number);
             }
             self.counted.push(member.number);
