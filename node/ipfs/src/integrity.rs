@@ -5,6 +5,7 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     fmt,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -231,6 +232,16 @@ pub struct PinReport {
     /// First ones of the lost blocks that had wrong bytes.
     #[doc(hidden)]
     pub corrupt_blocks: Vec<Cid>,
+    /// Sum of the [`fingerprint`]s of all lost blocks.
+    #[doc(hidden)]
+    pub lost_fingerprint: u64,
+}
+
+/// Returns a number that tells a block from others.
+#[doc(hidden)]
+#[must_use]
+pub fn fingerprint(cid: Cid) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(cid)
 }
 
 /// Roots of DAGs that were whole a short time ago. Pins that share them need not read them again.
@@ -557,6 +568,7 @@ impl PinReport {
             return;
         }
         self.lost += 1;
+        self.lost_fingerprint = self.lost_fingerprint.wrapping_add(fingerprint(cid));
         if block.is_corrupt && self.corrupt_blocks.len() < BATCH_BLOCKS_MAX {
             self.corrupt_blocks.push(cid);
         }

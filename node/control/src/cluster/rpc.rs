@@ -134,7 +134,7 @@ impl Cluster {
             RpcRequest::HandOverTrash(rev, members) => self.0.handover.respond(rev, members).await,
             RpcRequest::HasDag(cid, mode, is_shard) => {
                 let dag = (cid, PinDepth::new(mode, is_shard));
-                self.0.trash_walks.respond(&self.0.ipfs, dag).await
+                self.0.trash_walks.respond(self, dag).await
             }
             RpcRequest::ReplaceHolders(seq) => {
                 RpcResponse::Bool(Box::pin(self.0.leader.replace_holders(seq)).await?)

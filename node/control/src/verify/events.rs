@@ -1,14 +1,13 @@
 //! Turns damage and its repair into events of all members, log lines and metrics.
 
 use std::{
-    collections::BTreeSet,
     future::pending,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use futures::future::join_all;
-use ipfs_cluster_ipfs::integrity::BlockEvent;
+use ipfs_cluster_ipfs::integrity::{BlockEvent, fingerprint};
 use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
     rpc::{DamageEvent, RpcRequest},
@@ -26,8 +25,6 @@ use crate::cluster::Cluster;
 /// other events. The metrics count further damage, too.
 const EVENTS_PER_PERIOD_MAX: usize = 200;
 const BUDGET_PERIOD: Duration = Duration::from_secs(600);
-/// Maximum number of remembered corrupt blocks of the embedded node.
-const UNREPLACED_MAX: usize = 4096;
 /// Timeout for sending a request to a member.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -72,24 +69,17 @@ impl EventQueue {
 /// Reports the corrupt blocks that any reader of the IPFS node finds. Never returns.
 pub(super) async fn follow_blocks(cluster: &Cluster, searches: mpsc::Sender<(Cid, Cid)>) {
     let mut blocks = cluster.ipfs().stored_blocks().events();
-    // A store that cannot write reports the same block at each read.
-    let mut unreplaced = BTreeSet::new();
     loop {
         let (is_repaired, detail) = match blocks.recv().await {
             Ok(BlockEvent::Corrupt(cid)) => {
-                if unreplaced.len() >= UNREPLACED_MAX {
-                    unreplaced.clear();
-                }
-                if unreplaced.insert(cid) {
-                    cluster.ledger().forget_hashes();
-                }
+                cluster.ledger().add_bad_blocks(fingerprint(cid));
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::KeptCorrupt(cid)) if corrupt::add(cluster, cid) => {
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::Replaced(cid)) => {
-                unreplaced.remove(&cid);
+                cluster.ledger().forget_bad_blocks();
                 (true, format!("block {cid} is replaced"))
             }
             Ok(BlockEvent::Searched { cid, root }) => {

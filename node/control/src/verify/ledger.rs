@@ -3,7 +3,7 @@
 //! The sets are bitmaps, so ten million pins take about a megabyte.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -37,6 +37,8 @@ const PERIOD: Duration = Duration::from_secs(300);
 const PERIODS_MAX: usize = 512;
 /// Maximum number of damaged copies whose lost block is known.
 const LOST_BLOCKS_MAX: usize = 4096;
+/// Maximum number of remembered findings of bad blocks. Beyond it, old ones count as new again.
+const FINDINGS_MAX: usize = 1 << 16;
 /// Maximum number of remembered updates. Others need a hash of the whole copy.
 const UPDATES_MAX: usize = 4096;
 
@@ -70,8 +72,9 @@ struct Sets {
     damaged_at: Option<Timestamp>,
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
-    /// A lost block of each copy, and the highest number of them that a walk has found.
-    lost_blocks: LinkedHashMap<PinSeq, (Cid, u64)>,
+    lost_blocks: LinkedHashMap<PinSeq, Cid>,
+    /// Fingerprints of the sets of bad blocks that readers have found since the last repair.
+    findings: BTreeSet<u64>,
     /// Copies that were pinned by their difference to a CID, with the time.
     updates: LinkedHashMap<PinSeq, (Cid, Instant)>,
 }
@@ -271,24 +274,29 @@ impl CopyLedger {
         }
     }
 
-    /// Records a lost block of a damaged copy, and their number. More of them than before are new damage.
-    fn set_lost(&self, seq: PinSeq, block: Cid, count: u64) {
+    /// Records the fingerprint of bad blocks. Each attempt to repair them finds them again, which is no new damage.
+    pub(super) fn add_bad_blocks(&self, fingerprint: u64) {
         let mut sets = self.sets.lock();
-        let known = sets.lost_blocks.get(&seq).map_or(0, |(_, count)| *count);
-        sets.lost_blocks.insert(seq, (block, known.max(count)));
-        if sets.lost_blocks.len() > LOST_BLOCKS_MAX {
-            // The copy may have been displaced earlier, with the same damage.
-            sets.lost_blocks.pop_front();
-        } else if count > known {
+        if sets.findings.len() >= FINDINGS_MAX {
+            sets.findings.clear();
+        }
+        if sets.findings.insert(fingerprint) {
             drop(sets);
             self.forget_hashes();
         }
     }
 
+    /// Lets each bad block count as new again, because it may have been whole in between.
+    pub(super) fn forget_bad_blocks(&self) {
+        self.sets.lock().findings.clear();
+    }
+
     /// Ends the damage of a copy that is whole, or that this peer no longer holds.
     pub(crate) fn remove_damaged(&self, seq: PinSeq) {
         let mut sets = self.sets.lock();
-        sets.damaged.remove(seq.0);
+        if sets.damaged.remove(seq.0) {
+            sets.findings.clear();
+        }
         sets.untracked.remove(seq.0);
         sets.lost_blocks.remove(&seq);
     }
@@ -336,8 +344,7 @@ fn name_prefix(spec: &PinSpec) -> String {
 impl Hashing<'_> {
     /// Starts with the block that the copy lacked the last time.
     pub(crate) fn starting_at_lost_block(mut self) -> Self {
-        let lost = self.ledger.sets.lock().lost_blocks.get(&self.seq).copied();
-        self.walk.suspect = lost.map(|(block, _)| block);
+        self.walk.suspect = self.ledger.sets.lock().lost_blocks.get(&self.seq).copied();
         self
     }
 
@@ -364,7 +371,14 @@ impl Hashing<'_> {
             return Ok(report);
         };
         self.set_damaged();
-        ledger.set_lost(seq, lost_block, report.lost);
+        ledger.add_bad_blocks(report.lost_fingerprint);
+        {
+            let lost_blocks = &mut ledger.sets.lock().lost_blocks;
+            lost_blocks.insert(seq, lost_block);
+            if lost_blocks.len() > LOST_BLOCKS_MAX {
+                lost_blocks.pop_front();
+            }
+        }
         // Other pins can contain the blocks, too, if Kubo still has their bytes.
         for cid in &report.corrupt_blocks {
             report_if_corrupt(self.node, *cid).await;
@@ -408,9 +422,6 @@ impl Hashing<'_> {
 
 #[cfg(test)]
 mod tests {
-    use ipfs_cluster_protocol::content::options::ImportOptions;
-    use ipfs_cluster_tests::import_file;
-
     use super::*;
 
     fn hash(ledger: &CopyLedger, seq: u64) {
@@ -488,15 +499,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_further_lost_blocks_of_a_copy_are_new_damage() {
-        let (root, _) = import_file(&"block".to_owned().into(), &ImportOptions::default());
+    async fn same_bad_blocks_are_new_damage_only_after_a_repair() {
         let ledger = CopyLedger::default();
-        let is_new = [2, 1, 2, 3].map(|count| {
+        let is_new = |fingerprint| {
             hash(&ledger, 1);
-            ledger.set_lost(PinSeq(2), root.cid, count);
+            ledger.add_bad_blocks(fingerprint);
             !ledger.is_hashed(PinSeq(1), None)
-        });
-        assert_eq!(is_new, [true, false, false, true]);
+        };
+        ledger.set_incomplete(PinSeq(2));
+        assert_eq!([7, 8, 7].map(is_new), [true, true, false]);
+        ledger.remove_damaged(PinSeq(3));
+        assert!(!is_new(7));
+        ledger.remove_damaged(PinSeq(2));
+        assert!(is_new(7));
     }
 
     #[tokio::test(start_paused = true)]

@@ -323,7 +323,7 @@ impl Leader {
         let others = self.other_stores(&check.member.peer).await?;
         for member in check.damage.update(self, &others) {
             Arc::make_mut(&mut check.confirmed).remove(&member);
-            check.lost_trash = Box::default();
+            *check.lost_trash = Search::default();
         }
         // Queries are useless while a pin has no other copy at all.
         for unconfirmed in [false, true] {

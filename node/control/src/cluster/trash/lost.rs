@@ -24,6 +24,7 @@ use ipfs_cluster_protocol::{
     pin::{PinSpec, PinType},
     rpc::{RpcRequest, RpcResponse},
     state::{Member, query, trash::Scan},
+    time::Timestamp,
     trash::TrashRow,
 };
 use parking_lot::Mutex;
@@ -56,30 +57,35 @@ const FOUND_MAX: usize = 10_000;
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
 
 type Dag = (Cid, PinDepth);
+/// DAG, and the time of the last damage before its walk.
+type WalkKey = (Dag, Option<Timestamp>);
 type Walk = Shared<BoxFuture<'static, bool>>;
 
-/// Walks through DAGs on this peer, with the times of their last requests.
+/// Walks through DAGs on this peer, with the times of their last requests. New damage starts other walks.
 #[derive(Debug, Default)]
-pub(in crate::cluster) struct Walks(Mutex<BTreeMap<Dag, (Walk, Instant)>>);
+pub(in crate::cluster) struct Walks(Mutex<BTreeMap<WalkKey, (Walk, Instant)>>);
 
 impl Walks {
     /// Responds whether the node has all blocks of a DAG, or with an error until that is known.
-    pub(in crate::cluster) async fn respond(&self, node: &SharedIpfs, dag: Dag) -> RpcResponse {
+    pub(in crate::cluster) async fn respond(&self, cluster: &Cluster, dag: Dag) -> RpcResponse {
+        let key = (dag, cluster.ledger().damaged_at());
         let walk = {
             let mut walks = self.0.lock();
             walks.retain(|_, (_, asked_at)| asked_at.elapsed() < IDLE_TIMEOUT);
-            let walk = match walks.remove(&dag) {
+            let walk = match walks.remove(&key) {
                 Some((walk, _)) => walk,
-                None if walks.len() < 4 * CONCURRENT_ROWS => start_walk(node.clone(), dag),
+                None if walks.len() < 4 * CONCURRENT_ROWS => {
+                    start_walk(cluster.ipfs().clone(), dag)
+                }
                 None => return RpcResponse::Error("too many walks run".to_owned()),
             };
-            walks.insert(dag, (walk.clone(), Instant::now()));
+            walks.insert(key, (walk.clone(), Instant::now()));
             walk
         };
         let Ok(result) = timeout(RESPONSE_TIME, walk).await else {
             return RpcResponse::Error(STILL_READS.to_owned());
         };
-        self.0.lock().remove(&dag);
+        self.0.lock().remove(&key);
         RpcResponse::Bool(result)
     }
 }
