@@ -79,7 +79,7 @@ pub(super) async fn follow_blocks(cluster: &Cluster, searches: mpsc::Sender<(Cid
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::Replaced(cid)) => {
-                cluster.ledger().forget_bad_blocks();
+                cluster.ledger().remove_bad_blocks(fingerprint(cid));
                 (true, format!("block {cid} is replaced"))
             }
             Ok(BlockEvent::Searched { cid, root }) => {

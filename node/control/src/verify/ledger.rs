@@ -37,7 +37,7 @@ const PERIOD: Duration = Duration::from_secs(300);
 const PERIODS_MAX: usize = 512;
 /// Maximum number of damaged copies whose lost block is known.
 const LOST_BLOCKS_MAX: usize = 4096;
-/// Maximum number of remembered findings of bad blocks. Beyond it, old ones count as new again.
+/// Maximum number of remembered findings of bad blocks. Beyond it, only a further damaged copy is new damage.
 const FINDINGS_MAX: usize = 1 << 16;
 /// Maximum number of remembered updates. Others need a hash of the whole copy.
 const UPDATES_MAX: usize = 4096;
@@ -72,8 +72,9 @@ struct Sets {
     damaged_at: Option<Timestamp>,
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
-    lost_blocks: LinkedHashMap<PinSeq, Cid>,
-    /// Fingerprints of the sets of bad blocks that readers have found since the last repair.
+    /// First lost block of a copy, and the fingerprint of all of them.
+    lost_blocks: LinkedHashMap<PinSeq, (Cid, u64)>,
+    /// Fingerprints of the sets of bad blocks that readers have found.
     findings: BTreeSet<u64>,
     /// Copies that were pinned by their difference to a CID, with the time.
     updates: LinkedHashMap<PinSeq, (Cid, Instant)>,
@@ -274,31 +275,30 @@ impl CopyLedger {
         }
     }
 
-    /// Records the fingerprint of bad blocks. Each attempt to repair them finds them again, which is no new damage.
+    /// Records the fingerprint of bad blocks. The same blocks are new damage only once.
     pub(super) fn add_bad_blocks(&self, fingerprint: u64) {
         let mut sets = self.sets.lock();
-        if sets.findings.len() >= FINDINGS_MAX {
-            sets.findings.clear();
-        }
-        if sets.findings.insert(fingerprint) {
+        if sets.findings.len() < FINDINGS_MAX && sets.findings.insert(fingerprint) {
             drop(sets);
             self.forget_hashes();
         }
     }
 
-    /// Lets each bad block count as new again, because it may have been whole in between.
-    pub(super) fn forget_bad_blocks(&self) {
-        self.sets.lock().findings.clear();
+    /// Records that these blocks are whole again.
+    pub(super) fn remove_bad_blocks(&self, fingerprint: u64) {
+        self.sets.lock().findings.remove(&fingerprint);
     }
 
     /// Ends the damage of a copy that is whole, or that this peer no longer holds.
     pub(crate) fn remove_damaged(&self, seq: PinSeq) {
         let mut sets = self.sets.lock();
-        if sets.damaged.remove(seq.0) {
+        if sets.damaged.remove(seq.0) && sets.damaged.is_empty() {
             sets.findings.clear();
         }
         sets.untracked.remove(seq.0);
-        sets.lost_blocks.remove(&seq);
+        if let Some((_, fingerprint)) = sets.lost_blocks.remove(&seq) {
+            sets.findings.remove(&fingerprint);
+        }
     }
 
     /// Waits for damaged copies that no earlier call returned. Cancel-safe.
@@ -344,7 +344,8 @@ fn name_prefix(spec: &PinSpec) -> String {
 impl Hashing<'_> {
     /// Starts with the block that the copy lacked the last time.
     pub(crate) fn starting_at_lost_block(mut self) -> Self {
-        self.walk.suspect = self.ledger.sets.lock().lost_blocks.get(&self.seq).copied();
+        let lost = self.ledger.sets.lock().lost_blocks.get(&self.seq).copied();
+        self.walk.suspect = lost.map(|(block, _)| block);
         self
     }
 
@@ -371,10 +372,11 @@ impl Hashing<'_> {
             return Ok(report);
         };
         self.set_damaged();
-        ledger.add_bad_blocks(report.lost_fingerprint);
-        {
+        // A walk that has ended at the known block tells nothing new.
+        if self.walk.suspect != Some(lost_block) {
+            ledger.add_bad_blocks(report.lost_fingerprint);
             let lost_blocks = &mut ledger.sets.lock().lost_blocks;
-            lost_blocks.insert(seq, lost_block);
+            lost_blocks.insert(seq, (lost_block, report.lost_fingerprint));
             if lost_blocks.len() > LOST_BLOCKS_MAX {
                 lost_blocks.pop_front();
             }
@@ -506,10 +508,11 @@ mod tests {
             ledger.add_bad_blocks(fingerprint);
             !ledger.is_hashed(PinSeq(1), None)
         };
-        ledger.set_incomplete(PinSeq(2));
+        ledger.add_damaged(&[2, 3].into_iter().collect());
         assert_eq!([7, 8, 7].map(is_new), [true, true, false]);
         ledger.remove_damaged(PinSeq(3));
-        assert!(!is_new(7));
+        ledger.remove_bad_blocks(8);
+        assert_eq!([7, 8].map(is_new), [false, true]);
         ledger.remove_damaged(PinSeq(2));
         assert!(is_new(7));
     }

@@ -71,7 +71,8 @@ impl Walks {
         let key = (dag, cluster.ledger().damaged_at());
         let walk = {
             let mut walks = self.0.lock();
-            walks.retain(|_, (_, asked_at)| asked_at.elapsed() < IDLE_TIMEOUT);
+            walks
+                .retain(|(_, at), (_, asked_at)| *at == key.1 && asked_at.elapsed() < IDLE_TIMEOUT);
             let walk = match walks.remove(&key) {
                 Some((walk, _)) => walk,
                 None if walks.len() < 4 * CONCURRENT_ROWS => {
@@ -82,7 +83,8 @@ impl Walks {
             walks.insert(key, (walk.clone(), Instant::now()));
             walk
         };
-        let Ok(result) = timeout(RESPONSE_TIME, walk).await else {
+        let result = timeout(RESPONSE_TIME, walk).await.ok();
+        let Some(result) = result.filter(|_| cluster.ledger().damaged_at() == key.1) else {
             return RpcResponse::Error(STILL_READS.to_owned());
         };
         self.0.lock().remove(&key);
