@@ -91,7 +91,7 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
             Ok(Ok(Some(BlockState::Missing))) => missing.push(cid),
             Ok(Ok(_)) => {
                 suspects.set_kept(read_at);
-                // One block keeps the warning, so the others need a read only to make room.
+                // One block keeps the warning, so the others need a read only if the list is full.
                 if !was_full {
                     break;
                 }

@@ -1,7 +1,7 @@
 //! Hashes the copies that other members fail to fetch, because Kubo does not tell that it lacks a wanted block.
 //!
-//! The cause can also be the network, and concern all pins. The peer therefore hashes one copy at a time, rests after
-//! it, and repeats it only after a change of the pin, after damage, or in the next period of a day or more.
+//! The cause can also be the network, and concern all pins. The peer therefore hashes one copy at a time, and rests
+//! after it. It repeats a hash only after a change of the pin, after damage, or in the next period of a day or more.
 
 use std::time::Duration;
 
