@@ -37,7 +37,7 @@ const PERIOD: Duration = Duration::from_secs(300);
 const PERIODS_MAX: usize = 512;
 /// Maximum number of damaged copies whose lost block is known.
 const LOST_BLOCKS_MAX: usize = 4096;
-/// Maximum number of remembered findings of bad blocks. Beyond it, only a further damaged copy is new damage.
+/// Maximum number of remembered findings of bad blocks. Further ones do not count as new damage.
 const FINDINGS_MAX: usize = 1 << 16;
 /// Maximum number of remembered updates. Others need a hash of the whole copy.
 const UPDATES_MAX: usize = 4096;

@@ -120,7 +120,7 @@ impl Suspects {
         matches!(self.first_block(), Some((_, false)))
     }
 
-    /// Returns whether Kubo has [`BLOCKS_MAX`] corrupt blocks. A further one then does not count as new.
+    /// Returns whether the list is full while Kubo keeps one of its blocks. A further block then does not count as new.
     pub(super) fn is_full(&self) -> bool {
         let state = self.state.lock();
         !state.are_gone && state.blocks.len() >= BLOCKS_MAX
