@@ -120,3 +120,21 @@ fn power_loss_keeps_commits_synced_by_flusher() {
         assert_eq!(rev, COMMITS, "seed {seed}");
     }
 }
+
+#[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
+fn store_opens_after_a_crash_during_its_creation() {
+    for (step, kind) in (0..100).zip([Crash::PowerLoss, Crash::Kill].into_iter().cycle()) {
+        let mut sim = Simulation::new(step, Trace::new(None));
+        let program = StoreProgram::default();
+        let host = sim.add_host("store", program.clone());
+        sim.start_host(host).unwrap();
+        sim.run_for(Duration::from_micros(300 * step));
+        sim.crash_host(host, kind, true);
+        program.found.lock().unwrap().clear();
+        sim.start_host(host).unwrap();
+        sim.run_for(Duration::from_secs(1));
+        let starts = program.found.lock().unwrap().len();
+        assert_eq!(starts, 1, "step {step}: {:?}", sim.take_exits());
+    }
+}

@@ -4,10 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use ipfs_cluster_protocol::state::StoreError;
-use ipfs_cluster_runtime::{
-    database::RedbBackend,
-    env::{Disk, OpenMode},
-};
+use ipfs_cluster_runtime::{database::open_file, env::Disk};
 use redb::{Database, Key, ReadOnlyTable, ReadTransaction, TableDefinition, TableError, Value};
 
 use super::error::{StorageError, catch_redb_panic, redb_error};
@@ -39,26 +36,17 @@ pub(super) fn open_database(
     file: &DatabaseOptions,
 ) -> Result<Database, StorageError> {
     let path = &file.path;
-    let fresh = !disk.exists(path);
-    let handle = disk
-        .open(path, OpenMode::Create)
-        .map_err(StorageError::io(path))?;
-    let len = handle.len().map_err(StorageError::io(path))?;
-    let verify = len > 0 && len <= file.verify_bytes_max;
-    let cache_bytes = cache_bytes(len, file.cache_bytes);
-    let database = catch_redb_panic(path, || {
-        let mut builder = Database::builder();
-        builder
-            .set_cache_size(cache_bytes)
-            .set_check_integrity_on_open(verify);
-        let opened = builder.create_with_backend(RedbBackend(handle));
-        opened.map_err(redb_error(path))
-    })?;
-    if fresh {
-        let dir = path.parent().unwrap_or(Path::new("."));
-        disk.sync_dir(dir).map_err(StorageError::io(dir))?;
-    }
-    Ok(database)
+    let disk_error = |e| StorageError::io(path)(e);
+    open_file(disk, path, disk_error, |backend, len| {
+        catch_redb_panic(path, || {
+            let mut builder = Database::builder();
+            builder
+                .set_cache_size(cache_bytes(len, file.cache_bytes))
+                .set_check_integrity_on_open(len > 0 && len <= file.verify_bytes_max);
+            let opened = builder.create_with_backend(backend);
+            opened.map_err(redb_error(path))
+        })
+    })
 }
 
 /// Opens a table for reading. Returns `None` if the table has never had a row.

@@ -10,12 +10,13 @@ use std::{
     cell::Cell,
     io,
     panic::{AssertUnwindSafe, catch_unwind},
+    path::Path,
     sync::Arc,
 };
 
 use redb::{BackendError, StorageBackend};
 
-use crate::env::DiskFile;
+use crate::env::{Disk, DiskFile, OpenMode};
 
 pub use self::row_file::{FileRow, RowFile};
 
@@ -51,6 +52,33 @@ impl StorageBackend for RedbBackend {
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         Ok(self.0.write_at(offset, data)?)
     }
+}
+
+/// Calls `open` with the file of a database and its length. Blocks.
+///
+/// A new file gets its name only after redb has written its header. After a crash, it would otherwise count as damaged.
+#[doc(hidden)]
+pub fn open_file<T, E>(
+    disk: &dyn Disk,
+    path: &Path,
+    disk_error: impl Fn(io::Error) -> E,
+    open: impl FnOnce(RedbBackend, u64) -> Result<T, E>,
+) -> Result<T, E> {
+    if disk.exists(path) {
+        let file = disk.open(path, OpenMode::ReadWrite).map_err(&disk_error)?;
+        let len = file.len().map_err(&disk_error)?;
+        return open(RedbBackend(file), len);
+    }
+    let unfinished = path.with_added_extension("init");
+    if disk.exists(&unfinished) {
+        disk.remove_file(&unfinished).map_err(&disk_error)?;
+    }
+    let file = disk.open(&unfinished, OpenMode::CreateNew);
+    let database = open(RedbBackend(file.map_err(&disk_error)?), 0)?;
+    disk.rename(&unfinished, path).map_err(&disk_error)?;
+    let dir = path.parent().unwrap_or(Path::new("."));
+    disk.sync_dir(dir).map_err(&disk_error)?;
+    Ok(database)
 }
 
 /// Returns the FNV-1a hash of key and value. It detects damage, but not manipulation.

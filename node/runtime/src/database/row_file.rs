@@ -4,6 +4,7 @@
 //! `InvalidData` means that the file is damaged.
 
 use std::{
+    convert::identity,
     fmt,
     io::{self, ErrorKind},
     ops::Bound::{Excluded, Unbounded},
@@ -17,8 +18,8 @@ use redb::{
     TableDefinition, TableError,
 };
 
-use super::{RedbBackend, catch_panic, check_checksum, with_checksum};
-use crate::env::{Disk, OpenMode};
+use super::{catch_panic, check_checksum, open_file, with_checksum};
+use crate::env::Disk;
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
 /// Maximum size of a file that is verified completely when it is opened.
@@ -165,21 +166,15 @@ impl RowFile {
 }
 
 fn open(disk: &dyn Disk, path: &Path, cache_bytes: usize) -> io::Result<Database> {
-    let is_new = !disk.exists(path);
-    let file = disk.open(path, OpenMode::Create)?;
-    let len = file.len()?;
-    let database = caught(|| {
-        let mut builder = Database::builder();
-        builder
-            .set_cache_size(cache_bytes)
-            .set_check_integrity_on_open(len > 0 && len <= VERIFIED_BYTES_MAX);
-        let opened = builder.create_with_backend(RedbBackend(file));
-        opened.map_err(redb_error)
-    })?;
-    if is_new {
-        disk.sync_dir(path.parent().unwrap_or(Path::new(".")))?;
-    }
-    Ok(database)
+    open_file(disk, path, identity, |file, len| {
+        caught(|| {
+            let mut builder = Database::builder();
+            builder
+                .set_cache_size(cache_bytes)
+                .set_check_integrity_on_open(len > 0 && len <= VERIFIED_BYTES_MAX);
+            builder.create_with_backend(file).map_err(redb_error)
+        })
+    })
 }
 
 fn caught<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
