@@ -206,7 +206,7 @@ impl CommandContext {
             return Ok(ExitReason::ProblemFound);
         }
         Ok(
-            match impact.if_drained.no_target + impact.if_drained.denied {
+            match impact.if_drained.no_target + impact.if_drained.denied + impact.if_drained.lost {
                 0 => ExitReason::Success,
                 _ => ExitReason::ProblemFound,
             },

@@ -138,7 +138,8 @@ impl Text for DrainPreview<'_> {
                 format_count(examined)
             );
         }
-        out + &unmovable_pins(&self.impact.if_drained)
+        out + &lost_pins(self.impact.if_drained.lost)
+            + &unmovable_pins(&self.impact.if_drained)
             + &leaving_trash(
                 self.impact.if_drained.trash,
                 "`peers rm` moves it, and needs the running peer for that.",
@@ -153,6 +154,17 @@ pub(crate) fn leaving_trash(rows: u64, effect: &str) -> String {
         rows => format!(
             "The trash has {} whose content only this peer may have.\n{effect}\n",
             counted(rows, "pin")
+        ),
+    }
+}
+
+fn lost_pins(count: u64) -> String {
+    match count {
+        0 => String::new(),
+        count => format!(
+            "{} cannot move: no peer has a whole copy.\n\
+             next: add the content again, or unpin it; `ipfs-cluster-ctl pin ls --replicas unavailable` lists the pins\n",
+            counted(count, "pin")
         ),
     }
 }

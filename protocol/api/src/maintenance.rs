@@ -63,4 +63,7 @@ pub struct DrainImpact {
     /// Upper bound of the number of pins in the trash that no other member has stored. Only a removal with a drain moves them.
     #[serde(default)]
     pub trash: u64,
+    /// Number of pins of the peer that cannot move, because they have lost all copies. At most 10,000 are counted.
+    #[serde(default)]
+    pub lost: u64,
 }

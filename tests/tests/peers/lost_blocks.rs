@@ -403,6 +403,69 @@ pub(crate) fn removal_after_damage() {
     });
 }
 
+/// The same block is corrupt in Kubo and in an embedded node, and only Kubo reads it.
+pub(crate) fn corrupt_on_both_holders() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let setup = setup(2, from_ref(&kubo))
+            .with_env("CLUSTER_IPFSHTTP_CHECKINTERVAL", "0s")
+            .with_env("CLUSTER_EMBEDDED_CHECKINTERVAL", "0s");
+        let cluster = Cluster::start(setup).await;
+        let (peer, (path, data)) = (&cluster.peers[0], write_file(&cluster.peers[0]));
+        let (_, cid, _) = peer.ctl(&["add", "-Q", "--wait", "--replication=2", &path]);
+        for dir in [
+            kubo.repo().join("blocks"),
+            cluster.peers[1].dir.join("ipfs"),
+        ] {
+            flip_stored_bit(&dir, &data[300_000..300_032]);
+        }
+        assert_ne!(peer.ctl(&["cat", cid.trim()]).0, 0);
+        peer.wait_for_ctl(&["overview"], "peer2 lost content").await;
+    });
+}
+
+/// The only copy of a pin has a corrupt leaf, which another peer has in another pin.
+pub(crate) fn verify_with_leaf_in_other_pin() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let cluster = start(2, from_ref(&kubo)).await;
+        let (peer, (path, data)) = (&cluster.peers[0], write_file(&cluster.peers[0]));
+        let cid = kubo.run(&["add", "-Qw", &path]);
+        pin_on(peer, &cid, &["--replication=1", "--wait"]);
+        let file = kubo.run(&["add", "-Q", "--only-hash", &path]);
+        pin_on(&cluster.peers[1], &file, &["--replication=1", "--wait"]);
+        flip_stored_bit(&kubo.repo().join("blocks"), &data[300_000..300_032]);
+        let (code, out, err) = peer.ctl(&["verify", &cid]);
+        assert!(code == 0 && out.contains("after a repair"), "{out}{err}");
+    });
+}
+
+/// One pin has lost a leaf, and another one never had content.
+pub(crate) fn reports_next_to_lost_pin() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let setup = setup(2, from_ref(&kubo)).with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "2s");
+        let cluster = Cluster::start(setup).await;
+        let (peer, other) = (&cluster.peers[0], &cluster.peers[1]);
+        let absent = kubo.run(&["add", "-Q", "--only-hash", &write_file(peer).0]);
+        pin_on(other, &absent, &["--replication=1"]);
+        cluster.wait_for_status(1, &absent, "pin_error", 1).await;
+        let (path, data) = write_file(peer);
+        let cid = kubo.run(&["add", "-Q", &path]);
+        pin_on(peer, &cid, &["--replication=1", "--wait"]);
+        flip_stored_bit(&kubo.repo().join("blocks"), &data[300_000..300_032]);
+        assert_eq!(peer.ctl(&["verify", &cid]).0, 4);
+        peer.wait_for_ctl(&["status", "--failing"], &cid).await;
+        let overview = peer.wait_for_ctl(&["overview"], "lost all copies").await;
+        assert!(overview.contains("last error: no progress"), "{overview}");
+        for (leaving, expected) in [(peer, 4), (other, 0)] {
+            let (code, out, _) = peer.ctl(&["peers", "drain", "--dry-run", &leaving.name]);
+            let is_named = out.contains("1 pin cannot move: no peer has a whole copy");
+            assert_eq!((code, is_named), (expected, expected == 4), "{out}");
+        }
+    });
+}
+
 /// Starts a peer with Kubo, and one with an embedded node that soon gives up a fetch.
 async fn start_with_fetcher(kubo_port: u16) -> Cluster {
     let setup = Setup::with_peers(2)

@@ -272,6 +272,21 @@ const TESTS: &[(&str, &str, fn())] = &[
         lost_blocks::removal_after_damage,
     ),
     (
+        "corrupt_block_of_kubo_is_hashed_on_other_peers",
+        KUBO,
+        lost_blocks::corrupt_on_both_holders,
+    ),
+    (
+        "verify_repairs_kubo_from_another_pin",
+        KUBO,
+        lost_blocks::verify_with_leaf_in_other_pin,
+    ),
+    (
+        "dry_run_and_overview_tell_a_lost_pin_of_kubo_from_others",
+        KUBO,
+        lost_blocks::reports_next_to_lost_pin,
+    ),
+    (
         "collection_of_kubo_keeps_a_lost_copy_next_to_a_damaged_one",
         KUBO,
         lost_blocks::collect_next_to_damaged_copy,

@@ -330,6 +330,14 @@ impl ReplicaIndex {
         })
     }
 
+    /// Returns the failing pins that have not lost all copies.
+    pub(crate) fn failing_pins_not_lost(&self) -> RoaringTreemap {
+        self.collect(|block| {
+            let (_, count) = block.count.as_ref()?;
+            Some(&count.failing - &count.lost)
+        })
+    }
+
     /// Returns the pins that no peer stores.
     pub(crate) fn sharded_roots(&self) -> RoaringTreemap {
         self.collect(|block| block.by_minimum.get(&0).cloned())

@@ -39,17 +39,14 @@ pub(super) fn add(cluster: &Cluster, cid: Cid) -> bool {
     is_new
 }
 
-/// Reports a block if Kubo has it with wrong bytes. The embedded node reports such blocks itself.
+/// Reports a block if Kubo has it with wrong bytes. The embedded node reports such a block itself, during this read.
 pub(super) async fn report_if_corrupt(node: &dyn IpfsNode, cid: Cid) {
-    let events = node.block_events();
-    if events.receiver_count() > 0
-        && node.stored_blocks().read(&[cid]).await == Ok(vec![BlockState::Corrupt])
-    {
-        let _ = events.send(BlockEvent::KeptCorrupt(cid));
+    if node.stored_blocks().read(&[cid]).await == Ok(vec![BlockState::Corrupt]) {
+        let _ = node.block_events().send(BlockEvent::KeptCorrupt(cid));
     }
 }
 
-/// Lets the members hash the blocks that reads are waiting for. Kubo does not tell that it sends wrong bytes, or none.
+/// Lets the members hash the blocks that reads are waiting for, or that are corrupt here. Kubo does not tell that it sends wrong bytes, or none.
 pub(super) async fn ask_members(cluster: &Cluster, mut searched: mpsc::Receiver<(Cid, Cid)>) {
     let mut blocks = Vec::new();
     while searched.recv_many(&mut blocks, SEARCHED_BLOCKS_MAX).await > 0 {

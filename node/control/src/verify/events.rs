@@ -76,6 +76,8 @@ pub(super) async fn follow_blocks(cluster: &Cluster, searches: mpsc::Sender<(Cid
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::KeptCorrupt(cid)) if corrupt::add(cluster, cid) => {
+                // No fetch reads the other copies of this block, and a removal may be about to rely on them.
+                let _ = searches.try_send((cid, cid));
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::Replaced(cid)) => {

@@ -21,8 +21,8 @@ use ipfs_cluster_protocol::{
         query::Query,
         verify::{FailedCopy, LISTED_FAILURES_MAX, PeerVerification, VerifySelection, VerifyState},
     },
-    id::{PeerId, PinSeq},
-    pin::{Pin, PinPhase},
+    id::{Cid, PeerId, PinSeq},
+    pin::{Pin, PinMode, PinPhase, PinType},
     state::{
         StateHeader,
         query::{self, StoredPin},
@@ -321,7 +321,7 @@ impl Run<'_> {
         if !mode.is_some_and(|mode| mode.covers(pin.spec.mode)) {
             return Ok(self.examine_absent(&pin).await);
         }
-        let repair = match !self.pass.is_scheduled() && self.has_other_copy(&pin) {
+        let mut repair = match !self.pass.is_scheduled() && self.has_other_copy(&pin) {
             true => Repair::Replace,
             false => Repair::Fetch,
         };
@@ -335,6 +335,15 @@ impl Run<'_> {
                 // Pins outside of the selection may have the same blocks.
                 let started_at = self.pass.record.lock().started_at;
                 cluster.verifier().passes.ensure_pass_since(started_at);
+            }
+            if repair == Repair::Fetch
+                && !self.pass.is_scheduled()
+                && self
+                    .are_stored_elsewhere(&pin, &report.corrupt_blocks)
+                    .await
+            {
+                repair = Repair::Replace;
+                continue;
             }
             // Damage that another reader has found meanwhile needs a second read, which knows it.
             if hashing.is_known || report.lost > 0 || !cluster.ledger().is_damaged(seq) {
@@ -381,6 +390,18 @@ impl Run<'_> {
                 && net.is_connected(peer)
                 && self.cluster.status_tables().read(phase) == Some(PinPhase::Pinned)
         })
+    }
+
+    /// Returns whether there are blocks, and other members have all of them, for example in other pins.
+    async fn are_stored_elsewhere(&self, pin: &Pin, blocks: &[Cid]) -> bool {
+        for cid in blocks {
+            let mut spec = pin.spec.clone();
+            (spec.cid, spec.mode, spec.pin_type) = (*cid, PinMode::Direct, PinType::Data);
+            if !matches!(self.cluster.is_stored_elsewhere(&spec).await, Ok(true)) {
+                return false;
+            }
+        }
+        !blocks.is_empty()
     }
 
     /// Examines a copy without a pin on the IPFS node.

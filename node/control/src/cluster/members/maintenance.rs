@@ -174,7 +174,23 @@ impl Cluster {
             remaining_peers,
             denied,
             trash: self.trash_only_on(&peer).await?,
+            lost: self.lost_pins_of(peer).await?,
         })
+    }
+
+    /// Returns the number of pins of a peer among the first ones that have lost all copies.
+    async fn lost_pins_of(&self, peer: PeerId) -> Result<u64, ClusterError> {
+        let limit = usize::try_from(EXAMINED_PINS_MAX).unwrap_or(usize::MAX);
+        let seqs = self.replicas().lost_pins(PinSeq(0), limit);
+        self.read_state(move |state| {
+            let mut count = 0;
+            for seqs in seqs.chunks(PAGE_MAX) {
+                let pins = query::live_pins(state, seqs)?;
+                count += pins.iter().filter(|pin| pin.is_held_by(&peer)).count() as u64;
+            }
+            Ok(count)
+        })
+        .await
     }
 
     /// Returns the number of pins of all members that no other available member reports as pinned,

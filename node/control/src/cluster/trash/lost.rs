@@ -221,10 +221,7 @@ impl Cluster {
     }
 
     /// Returns whether another member confirms all blocks of a pin. Waits while a member reads them.
-    pub(in crate::cluster) async fn is_stored_elsewhere(
-        &self,
-        spec: &PinSpec,
-    ) -> Result<bool, ClusterError> {
+    pub(crate) async fn is_stored_elsewhere(&self, spec: &PinSpec) -> Result<bool, ClusterError> {
         let deadline = Instant::now() + WALKS_TIMEOUT;
         for member in self.0.leader.other_stores(&self.0.local_peer).await? {
             while Instant::now() < deadline {
