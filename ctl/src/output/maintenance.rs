@@ -162,7 +162,7 @@ fn lost_pins(count: u64) -> String {
     match count {
         0 => String::new(),
         count => format!(
-            "{} cannot move: no peer has a whole copy.\n\
+            "No peer has a whole copy of {}, which can keep this peer from leaving.\n\
              next: add the content again, or unpin it; `ipfs-cluster-ctl pin ls --replicas unavailable` lists the pins\n",
             counted(count, "pin")
         ),

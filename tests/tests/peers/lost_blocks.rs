@@ -388,9 +388,8 @@ pub(crate) fn removal_after_damage() {
             assert_eq!(peer.ctl(&["pin", "add", "--replication=-1", root]).0, 0);
             cluster.wait_for_status(stays, root, "pinned", copies).await;
         }
-        assert_eq!(peer.ctl(&["peers", "rm", &leaving.name]).0, 0);
-        peer.wait_for_ctl(&["overview"], "other peers fail to fetch")
-            .await;
+        let (code, out, err) = peer.ctl(&["peers", "rm", "--wait", &leaving.name]);
+        assert!(code == 4 && err.contains(&obstacle), "{out}{err}");
         let blocks = nodes[stays].repo().join("blocks");
         flip_stored_bit(&blocks, &data[300_000..300_032]);
         assert_ne!(peer.ctl(&["cat", &cid]).0, 0);
@@ -460,7 +459,7 @@ pub(crate) fn reports_next_to_lost_pin() {
         assert!(overview.contains("last error: no progress"), "{overview}");
         for (leaving, expected) in [(peer, 4), (other, 0)] {
             let (code, out, _) = peer.ctl(&["peers", "drain", "--dry-run", &leaving.name]);
-            let is_named = out.contains("1 pin cannot move: no peer has a whole copy");
+            let is_named = out.contains("No peer has a whole copy of 1 pin");
             assert_eq!((code, is_named), (expected, expected == 4), "{out}");
         }
     });

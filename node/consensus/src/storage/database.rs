@@ -46,6 +46,7 @@ pub(super) fn open_database(
             let opened = builder.create_with_backend(backend);
             opened.map_err(redb_error(path))
         })
+        .map_err(StorageError::from)
     })
 }
 

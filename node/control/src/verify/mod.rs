@@ -101,7 +101,7 @@ pub async fn load(cluster: Cluster, settings: Settings, env: Env) -> BoxFuture<'
     cluster.report_damage();
     Box::pin(async move {
         let _open = cluster.verifier().checks.open();
-        let (searches, searched) = mpsc::channel(corrupt::SEARCHED_BLOCKS_MAX);
+        let (searches, searched) = mpsc::channel(corrupt::QUEUED_BLOCKS_MAX);
         let rate = pass::Throttle::new(settings.pins_per_second);
         tokio::join!(
             passes::run(&cluster, &settings, file, &rate),

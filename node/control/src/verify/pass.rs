@@ -338,6 +338,7 @@ impl Run<'_> {
             }
             if repair == Repair::Fetch
                 && !self.pass.is_scheduled()
+                && report.lost == report.corrupt_blocks.len() as u64
                 && self
                     .are_stored_elsewhere(&pin, &report.corrupt_blocks)
                     .await

@@ -64,10 +64,14 @@ pub fn open_file<T, E>(
     disk_error: impl Fn(io::Error) -> E,
     open: impl FnOnce(RedbBackend, u64) -> Result<T, E>,
 ) -> Result<T, E> {
-    if disk.exists(path) {
-        let file = disk.open(path, OpenMode::ReadWrite).map_err(&disk_error)?;
-        let len = file.len().map_err(&disk_error)?;
-        return open(RedbBackend(file), len);
+    match disk.open(path, OpenMode::ReadWrite) {
+        Ok(file) => {
+            let len = file.len().map_err(&disk_error)?;
+            return open(RedbBackend(file), len);
+        }
+        // After any other error, the new file could replace an existing one.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(disk_error(error)),
     }
     let unfinished = path.with_added_extension("init");
     if disk.exists(&unfinished) {
