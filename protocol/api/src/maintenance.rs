@@ -63,7 +63,7 @@ pub struct DrainImpact {
     /// Upper bound of the number of pins in the trash that no other member has stored. Only a removal with a drain moves them.
     #[serde(default)]
     pub trash: u64,
-    /// Number of pins of the peer among the first 10,000 that have lost all copies. They keep the peer if it has some of their blocks.
+    /// Number of pins of the peer among the first 10,000 lost pins of the cluster. They keep the peer if it has some of their blocks.
     #[serde(default)]
     pub lost: u64,
 }

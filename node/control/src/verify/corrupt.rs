@@ -25,9 +25,7 @@ use crate::cluster::Cluster;
 /// Interval and timeout of the checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of blocks in a request to hash them.
-const SEARCHED_BLOCKS_MAX: usize = 32;
-/// Maximum number of blocks that wait for such a request. A full list of corrupt blocks fits.
-pub(super) const QUEUED_BLOCKS_MAX: usize = 4 * SEARCHED_BLOCKS_MAX;
+pub(super) const SEARCHED_BLOCKS_MAX: usize = 32;
 
 /// Records a block. Returns whether it is new.
 pub(super) fn add(cluster: &Cluster, cid: Cid) -> bool {

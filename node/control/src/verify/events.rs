@@ -67,7 +67,11 @@ impl EventQueue {
 }
 
 /// Reports the corrupt blocks that any reader of the IPFS node finds. Never returns.
-pub(super) async fn follow_blocks(cluster: &Cluster, searches: mpsc::Sender<(Cid, Cid)>) {
+pub(super) async fn follow_blocks(
+    cluster: &Cluster,
+    searches: mpsc::Sender<(Cid, Cid)>,
+    finds: mpsc::Sender<(Cid, Cid)>,
+) {
     let mut blocks = cluster.ipfs().stored_blocks().events();
     loop {
         let (is_repaired, detail) = match blocks.recv().await {
@@ -77,7 +81,7 @@ pub(super) async fn follow_blocks(cluster: &Cluster, searches: mpsc::Sender<(Cid
             }
             Ok(BlockEvent::KeptCorrupt(cid)) if corrupt::add(cluster, cid) => {
                 // No fetch reads the other copies of this block, and a removal may be about to rely on them.
-                let _ = searches.try_send((cid, cid));
+                let _ = finds.try_send((cid, cid));
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::Replaced(cid)) => {

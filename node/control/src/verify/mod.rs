@@ -101,13 +101,16 @@ pub async fn load(cluster: Cluster, settings: Settings, env: Env) -> BoxFuture<'
     cluster.report_damage();
     Box::pin(async move {
         let _open = cluster.verifier().checks.open();
-        let (searches, searched) = mpsc::channel(corrupt::QUEUED_BLOCKS_MAX);
+        let (searches, searched) = mpsc::channel(corrupt::SEARCHED_BLOCKS_MAX);
+        // Each corrupt block is queued only once, so searches must not displace it.
+        let (finds, found) = mpsc::channel(suspects::BLOCKS_MAX);
         let rate = pass::Throttle::new(settings.pins_per_second);
         tokio::join!(
             passes::run(&cluster, &settings, file, &rate),
-            events::follow_blocks(&cluster, searches),
+            events::follow_blocks(&cluster, searches, finds),
             events::follow_reports(&cluster),
             corrupt::ask_members(&cluster, searched),
+            corrupt::ask_members(&cluster, found),
             corrupt::follow(&cluster),
             failed_fetches::follow(&cluster, &rate),
             events::distribute(&cluster),

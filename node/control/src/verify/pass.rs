@@ -22,7 +22,7 @@ use ipfs_cluster_protocol::{
         verify::{FailedCopy, LISTED_FAILURES_MAX, PeerVerification, VerifySelection, VerifyState},
     },
     id::{Cid, PeerId, PinSeq},
-    pin::{Pin, PinMode, PinPhase, PinType},
+    pin::{Pin, PinPhase, PinType},
     state::{
         StateHeader,
         query::{self, StoredPin},
@@ -393,11 +393,11 @@ impl Run<'_> {
         })
     }
 
-    /// Returns whether there are blocks, and other members have all of them, for example in other pins.
+    /// Returns whether there are blocks, and other members have all of them and the unread ones below, for example in other pins.
     async fn are_stored_elsewhere(&self, pin: &Pin, blocks: &[Cid]) -> bool {
         for cid in blocks {
             let mut spec = pin.spec.clone();
-            (spec.cid, spec.mode, spec.pin_type) = (*cid, PinMode::Direct, PinType::Data);
+            (spec.cid, spec.pin_type) = (*cid, PinType::Data);
             if !matches!(self.cluster.is_stored_elsewhere(&spec).await, Ok(true)) {
                 return false;
             }

@@ -16,7 +16,7 @@ use tokio::{
 };
 
 /// Maximum number of followed blocks. The pass that they start finds further ones.
-const BLOCKS_MAX: usize = 64;
+pub(super) const BLOCKS_MAX: usize = 64;
 /// Maximum number of suspect roots without a job.
 const ROOTS_MAX: usize = 4096;
 /// Time for which a job waits until its root is saved.

@@ -64,13 +64,18 @@ pub fn open_file<T, E>(
     disk_error: impl Fn(io::Error) -> E,
     open: impl FnOnce(RedbBackend, u64) -> Result<T, E>,
 ) -> Result<T, E> {
+    let dir = path.parent().unwrap_or(Path::new("."));
+    let is_listed = || {
+        let mut names = disk.names(dir).into_iter().flatten();
+        names.any(|name| path.ends_with(name))
+    };
     match disk.open(path, OpenMode::ReadWrite) {
         Ok(file) => {
             let len = file.len().map_err(&disk_error)?;
             return open(RedbBackend(file), len);
         }
-        // After any other error, the new file could replace an existing one.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        // The new file must replace neither an unreadable one, nor a link to a disk that is not mounted.
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !is_listed() => {}
         Err(error) => return Err(disk_error(error)),
     }
     let unfinished = path.with_added_extension("init");
@@ -80,7 +85,6 @@ pub fn open_file<T, E>(
     let file = disk.open(&unfinished, OpenMode::CreateNew);
     let database = open(RedbBackend(file.map_err(&disk_error)?), 0)?;
     disk.rename(&unfinished, path).map_err(&disk_error)?;
-    let dir = path.parent().unwrap_or(Path::new("."));
     disk.sync_dir(dir).map_err(&disk_error)?;
     Ok(database)
 }

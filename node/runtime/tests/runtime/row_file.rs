@@ -49,6 +49,16 @@ fn rows_survive_reopening_in_order() {
 }
 
 #[test]
+fn link_to_absent_disk_is_no_new_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("rows");
+    std::os::unix::fs::symlink(dir.path().join("absent/rows"), &path).unwrap();
+    let opened = RowFile::open(real::env().disk, path.clone(), CACHE_BYTES);
+    assert_eq!(opened.unwrap_err().kind(), ErrorKind::NotFound);
+    assert!(path.is_symlink());
+}
+
+#[test]
 fn file_is_usable_after_disk_failure() {
     let dir = tempfile::tempdir().unwrap();
     let (env, failing) = env_with_failing_disk();

@@ -47,6 +47,7 @@ function maintenance(peer, { if_stopped: stopped, if_drained: drained }) {
       drained.free_bytes !== null && html`The others have ${bytes(drained.free_bytes)} free${
         drained.bytes > 0 && html`: ${drained.free_bytes > drained.bytes ? 'enough' : bad('not enough')}`}.`,
       drained.no_target > 0 && bad(`${number(drained.no_target)} of ${number(drained.examined)} examined pins cannot move: add a peer first.`),
+      drained.lost > 0 && bad(`No peer has a whole copy of ${count(drained.lost, 'pin')}, which can keep this peer from leaving.`),
       drained.trash > 0 && 'A removal also moves its content in the trash.', 'You can cancel until the last pin is copied.'], !is(peer, 'draining') && [act('drain', 'Drain…', id, 'admin'), remove])}</ul></section>`;
 }
 

@@ -28,7 +28,7 @@ interface Repair {
 }
 interface Impact {
   if_stopped: { quorum: boolean; unavailable: number | null };
-  if_drained: { pins: number; bytes: number; seconds: number | null; free_bytes: number | null; no_target: number; examined: number; trash: number };
+  if_drained: { pins: number; bytes: number; seconds: number | null; free_bytes: number | null; no_target: number; examined: number; trash: number; lost: number };
 }
 interface ClusterEvent { index: number; time: string; type: string; peer: string | null; cid: string | null; detail: string }
 
