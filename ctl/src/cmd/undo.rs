@@ -244,11 +244,23 @@ impl Undo<'_> {
 
     /// Tells what a removal that has succeeded has left in the trash. A CID speeds up the search.
     pub(super) async fn finish(&self, cid: Option<Cid>) {
+        let note =
+            "no pin of this command has gone to the trash so far; `trash ls` shows those of others";
         // The undo is valid without these notes.
-        let _ = self.describe_rows(cid).await;
+        let _ = self.describe_rows(cid, note).await;
     }
 
-    async fn describe_rows(&self, cid: Option<Cid>) -> Result<(), CommandError> {
+    /// Like [`Self::finish`], if versions have left. An earlier command may have caused that, and its ID then marks them.
+    pub(super) async fn finish_after_expiry(&self) {
+        let note = "this undo does not cover these versions; `trash ls` lists them for `trash restore CID`";
+        let _ = self.describe_rows(None, note).await;
+    }
+
+    async fn describe_rows(
+        &self,
+        cid: Option<Cid>,
+        note_if_none: &str,
+    ) -> Result<(), CommandError> {
         let (client, id) = (&self.context.client, self.context.removal);
         let Some(info) = client.trash_info().await?.filter(|info| info.enabled) else {
             return Ok(());
@@ -276,9 +288,7 @@ impl Undo<'_> {
             }
         }
         if is_empty && self.is_announced.load(Relaxed) {
-            eprintln!(
-                "note: no pin of this command has gone to the trash so far; `trash ls` shows those of others"
-            );
+            eprintln!("note: {note_if_none}");
         }
         if has_versions {
             eprintln!("note: the undo brings the content of a version back as an ordinary pin");

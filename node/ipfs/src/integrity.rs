@@ -232,6 +232,9 @@ pub struct PinReport {
     /// First ones of the lost blocks that had wrong bytes.
     #[doc(hidden)]
     pub corrupt_blocks: Vec<Cid>,
+    /// First ones of the repaired blocks.
+    #[doc(hidden)]
+    pub repaired_blocks: Vec<Cid>,
     /// Sum of the [`fingerprint`]s of all lost blocks.
     #[doc(hidden)]
     pub lost_fingerprint: u64,
@@ -564,6 +567,9 @@ impl PinReport {
         let Some(damage) = &block.damage else { return };
         if block.data.is_some() {
             self.repaired += 1;
+            if self.repaired_blocks.len() < BATCH_BLOCKS_MAX {
+                self.repaired_blocks.push(cid);
+            }
             self.damage.get_or_insert_with(|| damage.clone());
             return;
         }

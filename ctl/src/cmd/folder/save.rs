@@ -293,13 +293,18 @@ impl CommandContext {
             eprintln!("note: without a new version, the options can only add copies and metadata");
         }
         eprintln!("{}", describe_versions(&folder));
-        if before.is_some_and(|before| folder.versions < before.versions + u64::from(!unchanged)) {
+        let has_expired =
+            before.is_some_and(|before| folder.versions < before.versions + u64::from(!unchanged));
+        if has_expired {
             eprintln!("older versions went to the trash");
         }
         if folder.retention != Retention::default() {
             let removes = async || self.ends_version(&args.name, folder.retention).await;
             Box::pin(undo.announce_pending(removes)).await;
-            undo.finish(None).await;
+            match has_expired {
+                true => undo.finish_after_expiry().await,
+                false => undo.finish(None).await,
+            }
         }
         Ok(())
     }

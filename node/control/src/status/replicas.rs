@@ -330,12 +330,18 @@ impl ReplicaIndex {
         })
     }
 
-    /// Returns the failing pins that have not lost all copies.
-    pub(crate) fn failing_pins_not_lost(&self) -> RoaringTreemap {
-        self.collect(|block| {
-            let (_, count) = block.count.as_ref()?;
-            Some(&count.failing - &count.lost)
-        })
+    /// Returns the failing pins of the first kind that has any: without a copy, below their minimum, others, and lost ones.
+    pub(crate) fn worst_failing_pins(&self) -> RoaringTreemap {
+        let kinds: [fn(&BlockCount) -> RoaringBitmap; 4] = [
+            |count| &count.failing & &count.without_copy,
+            |count| &count.failing & &count.below_minimum,
+            |count| &count.failing - &count.lost,
+            |count| count.failing.clone(),
+        ];
+        let mut pins = kinds
+            .iter()
+            .map(|kind| self.collect(|block| Some(kind(&block.count.as_ref()?.1))));
+        pins.find(|pins| !pins.is_empty()).unwrap_or_default()
     }
 
     /// Returns the pins that no peer stores.

@@ -26,7 +26,8 @@ use roaring::RoaringTreemap;
 use tokio::{sync::Notify, time::Instant};
 
 use super::{
-    corrupt::report_if_corrupt, events::EventQueue, pinned_once::PinnedOnce, suspects::Suspects,
+    corrupt::report_if_corrupt, events::EventQueue, pinned_once::PinnedOnce,
+    repairs::RepairedBlocks, suspects::Suspects,
 };
 
 /// Time for which a hashed copy permits the release of other copies.
@@ -53,8 +54,7 @@ pub(crate) struct CopyLedger {
     pub(crate) pinned_once: PinnedOnce,
     /// Number of bytes that were hashed since the start.
     pub(crate) hashed_bytes: AtomicU64,
-    /// Number of blocks that walks through copies have replaced since the start.
-    pub(super) repaired_blocks: AtomicU64,
+    pub(super) repaired_blocks: RepairedBlocks,
 }
 
 #[derive(Debug, Default)]
@@ -354,10 +354,9 @@ impl Hashing<'_> {
         let Self {
             ledger, seq, spec, ..
         } = *self;
+        let started_at = Instant::now();
         let report = self.walk.run().await?;
-        ledger
-            .repaired_blocks
-            .fetch_add(report.repaired, Ordering::Relaxed);
+        ledger.repaired_blocks.add(&report, started_at);
         let was_damaged = ledger.is_damaged(seq);
         let new_damage = report.damage.as_ref();
         let new_damage = new_damage.filter(|_| !self.is_known && !was_damaged);

@@ -584,14 +584,10 @@ impl Cluster {
         pins.map(|pin| pin.spec).collect()
     }
 
-    /// Returns the latest error among some pins that cannot be fetched. Lost pins count only if no others fail.
+    /// Returns the latest error among some of those failing pins that the problem describes.
     fn last_pin_error(&self) -> Option<PinFailure> {
-        let replicas = &self.0.replicas;
-        let others = replicas.failing_pins_not_lost();
-        let seqs = match others.is_empty() {
-            true => replicas.failing_pins(PinSeq(0), FAILING_PINS_EXAMINED),
-            false => Vec::from_iter(others.iter().take(FAILING_PINS_EXAMINED).map(PinSeq)),
-        };
+        let pins = self.0.replicas.worst_failing_pins();
+        let seqs = Vec::from_iter(pins.iter().take(FAILING_PINS_EXAMINED).map(PinSeq));
         self.0.tables.read(|tables| {
             let infos = tables.all().flat_map(|table| {
                 let phases = table.phases();
