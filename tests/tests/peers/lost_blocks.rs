@@ -388,8 +388,9 @@ pub(crate) fn removal_after_damage() {
             assert_eq!(peer.ctl(&["pin", "add", "--replication=-1", root]).0, 0);
             cluster.wait_for_status(stays, root, "pinned", copies).await;
         }
-        let (code, out, err) = peer.ctl(&["peers", "rm", "--wait", &leaving.name]);
-        assert!(code == 4 && err.contains(&obstacle), "{out}{err}");
+        assert_eq!(peer.ctl(&["peers", "rm", &leaving.name]).0, 0);
+        peer.wait_for_ctl(&["--json", "repair", "status"], r#""pins":1,"#)
+            .await;
         let blocks = nodes[stays].repo().join("blocks");
         flip_stored_bit(&blocks, &data[300_000..300_032]);
         assert_ne!(peer.ctl(&["cat", &cid]).0, 0);
