@@ -403,7 +403,7 @@ pub(crate) fn removal_after_damage() {
     });
 }
 
-/// The same block is corrupt in Kubo and in an embedded node, and only Kubo reads it.
+/// Corrupts one block in Kubo and in an embedded node. Only Kubo reads it.
 pub(crate) fn corrupt_on_both_holders() {
     run_test(async {
         let kubo = KuboDaemon::offline();

@@ -334,7 +334,7 @@ impl ReplicaIndex {
     pub(crate) fn worst_failing_pins(&self) -> RoaringTreemap {
         let kinds: [fn(&BlockCount) -> RoaringBitmap; 4] = [
             |count| &count.failing & &count.without_copy,
-            |count| &count.failing & &count.below_minimum,
+            |count| count.stuck.clone(),
             |count| &count.failing - &count.lost,
             |count| count.failing.clone(),
         ];
@@ -557,7 +557,7 @@ impl ReplicaIndex {
             count.add_to(&mut sum.classes, &mut of_members);
             sum.lacking += count.lacking;
             sum.unfetchable += count.failing.intersection_len(&count.without_copy);
-            sum.stuck += count.stuck;
+            sum.stuck += count.stuck.len();
             sum.lost_failing += count.failing.intersection_len(&count.lost);
         }
         sum.classes.counted_at = Time::from(now);

@@ -101,8 +101,8 @@ pub(super) struct BlockCount {
     pub(super) lost: RoaringBitmap,
     /// Pins with a replica that the state does not know.
     pub(super) unrecorded: RoaringBitmap,
-    /// Number of failing pins with a live replica, but fewer than their minimum.
-    pub(super) stuck: u64,
+    /// Failing pins with a live replica, but fewer than their minimum.
+    pub(super) stuck: RoaringBitmap,
     /// Number of replicated pins with fewer live replicas than at their placement.
     pub(super) lacking: u64,
     pub(super) members: Vec<MemberPins>,
@@ -222,7 +222,7 @@ pub(super) fn classify(
         ],
         below_minimum: (&others & &readable) - &uncertain,
         of_absent,
-        stuck: (others & &readable).intersection_len(&failing),
+        stuck: others & &readable & &failing,
         failing,
         unconfirmed: (&without_copy - &lost) & (&history.sized | &history.had_copy),
         without_copy: without_copy - &lost,
