@@ -64,19 +64,20 @@ pub fn open_file<T, E>(
     disk_error: impl Fn(io::Error) -> E,
     open: impl FnOnce(RedbBackend, u64) -> Result<T, E>,
 ) -> Result<T, E> {
-    let dir = path.parent().unwrap_or(Path::new("."));
-    let is_listed = || {
-        let mut names = disk.names(dir).into_iter().flatten();
-        names.any(|name| path.ends_with(name))
-    };
+    let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    let dir = parent.unwrap_or(Path::new("."));
     match disk.open(path, OpenMode::ReadWrite) {
         Ok(file) => {
             let len = file.len().map_err(&disk_error)?;
             return open(RedbBackend(file), len);
         }
-        // The new file must replace neither an unreadable one, nor a link to a disk that is not mounted.
-        Err(error) if error.kind() == io::ErrorKind::NotFound && !is_listed() => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(disk_error(error)),
+    }
+    let names = disk.names(dir).map_err(&disk_error)?;
+    if names.iter().any(|name| path.ends_with(name)) {
+        let text = "it is a link to a missing file; mount the disk of that file";
+        return Err(disk_error(io::Error::new(io::ErrorKind::NotFound, text)));
     }
     let unfinished = path.with_added_extension("init");
     if disk.exists(&unfinished) {

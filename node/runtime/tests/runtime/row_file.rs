@@ -54,8 +54,9 @@ fn link_to_absent_disk_is_no_new_file() {
     let path = dir.path().join("rows");
     std::os::unix::fs::symlink(dir.path().join("absent/rows"), &path).unwrap();
     let opened = RowFile::open(real::env().disk, path.clone(), CACHE_BYTES);
-    assert_eq!(opened.unwrap_err().kind(), ErrorKind::NotFound);
-    assert!(path.is_symlink());
+    let error = opened.unwrap_err();
+    assert!(error.to_string().contains("mount the disk"), "{error}");
+    assert!(error.kind() == ErrorKind::NotFound && path.is_symlink());
 }
 
 #[test]
