@@ -22,7 +22,9 @@ impl CommandContext {
         retention: Retention,
     ) -> Result<bool, Error> {
         Ok(match self.client.folder(name).await? {
-            Some(folder) if retention.is_exceeded_by(folder.versions) => {
+            Some(folder)
+                if !folder.newest.incomplete && retention.is_exceeded_by(folder.versions) =>
+            {
                 is_due(self.end_of_oldest(&folder, retention).await)
             }
             _ => false,

@@ -221,6 +221,8 @@ impl CommandContext {
             .and_then(|bytes| FileCache::from_bytes(&bytes))
             .unwrap_or_default();
         let mut show = |event| match event {
+            // An incomplete version ends no other one.
+            UploadEvent::Pinning(_) if display.problems > 0 => Ok(()),
             UploadEvent::Pinning(root) => expiry.announce(root, &display.bar),
             event => display.show(&event),
         };

@@ -216,6 +216,32 @@ fn missing_files_are_named_and_end_no_version() {
 }
 
 #[test]
+fn undo_belongs_to_the_save_that_follows_incomplete_ones() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        fs::create_dir(peer.dir.join("data")).unwrap();
+        write(peer, "data/log", "1");
+        save(&user, peer, "--keep 1 ");
+        symlink("nowhere", peer.dir.join("data/gone")).unwrap();
+        let command = "folder save --dereference-symlinks data photos";
+        for content in ["2", "3"] {
+            write(peer, "data/log", content);
+            let (code, printed) = user.run(peer, command);
+            assert!(code == 4 && !printed.contains("--removal"), "{printed}");
+        }
+        fs::remove_file(peer.dir.join("data/gone")).unwrap();
+        let (_, printed) = user.run(peer, command);
+        let (_, undo) = printed.split_once("--removal ").expect(&printed);
+        let list = format!("--json trash ls --removal {}", undo.lines().next().unwrap());
+        for version in [1, 2] {
+            user.wait_for(peer, &list, &format!(r#""version":{version}"#))
+                .await;
+        }
+    });
+}
+
+#[test]
 fn next_run_repairs_the_only_copy() {
     run_test(async {
         let (cluster, user) = start_with_login(Setup::with_peers(1)).await;

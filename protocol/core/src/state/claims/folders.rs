@@ -161,11 +161,12 @@ impl CommandContext<'_> {
     }
 
     /// Gives the versions that this command has made due its ID. Those that were due before keep theirs.
+    ///
+    /// While the live version is incomplete, they wait for the ID of the save that lets them end.
     fn begin_removal(&mut self, folder: &Site) -> Result<(), StoreError> {
         let subject = Unfinished::Versions(&folder.host);
-        let own = self
-            .removal_id()
-            .filter(|_| self.removal() == Some(Removal::Keep));
+        let removes = self.removal() == Some(Removal::Keep) && self.is_live_complete(folder)?;
+        let own = self.removal_id().filter(|_| removes);
         let mut removals = self.unfinished(subject)?;
         removals.extend(own.map(|id| (id, u64::MAX)));
         removals.truncate(UNFINISHED_MAX);
@@ -189,8 +190,12 @@ impl CommandContext<'_> {
         let Some(next) = self.surplus(folder, 1)?.pop() else {
             return Ok(None);
         };
+        Ok(self.is_live_complete(folder)?.then_some(next))
+    }
+
+    fn is_live_complete(&self, folder: &Site) -> Result<bool, StoreError> {
         let live = query::version(self.tx, &folder.host, folder.history.live)?;
-        Ok(live.is_some_and(|live| !live.is_incomplete).then_some(next))
+        Ok(live.is_some_and(|live| !live.is_incomplete))
     }
 
     pub(super) fn schedule_expiry(&mut self, folder: &mut Site) -> Result<(), StoreError> {
