@@ -297,7 +297,13 @@ fn summary(info: &GlobalPinInfo) -> String {
             .values()
             .filter(|peer| peer.status != TrackerStatus::Remote),
     );
-    peers.sort_by_key(|peer| (peer.error.is_empty(), peer.status.as_str()));
+    peers.sort_by_key(|peer| {
+        (
+            !peer.has_failure(),
+            peer.status.as_str(),
+            peer.error.is_empty(),
+        )
+    });
     let groups = peers.chunk_by(|a, b| a.status == b.status);
     let groups = groups.map(|group| {
         paint(
@@ -306,7 +312,7 @@ fn summary(info: &GlobalPinInfo) -> String {
         )
     });
     let text = Vec::from_iter(groups).join(", ");
-    match peers.first().filter(|peer| !peer.error.is_empty()) {
+    match peers.iter().find(|peer| !peer.error.is_empty()) {
         Some(peer) => format!("{text}: {}", printable(&peer.error)),
         None => or_dash(Some(text)),
     }

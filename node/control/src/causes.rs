@@ -33,7 +33,9 @@ pub const RECOVER_QUORUM: &str = "if they are lost for good, stop the remaining 
 /// Next step instead of one that needs a quorum.
 pub(crate) const RESTORE_QUORUM: &str = "restore the quorum first";
 
-/// First alternative if no peer has the content of a pin.
+/// Alternative if a pin has no whole copy. Other pins may have its bad blocks.
+pub(crate) const REPAIR_BLOCKS: &str = "try a repair with `ipfs-cluster-ctl verify --wait`";
+/// Alternative if no peer has the content of a pin.
 pub(crate) const CONNECT_PROVIDER: &str = "connect an IPFS node that has the content";
 
 /// Next step of the operator. A plain text converts to a step that needs no quorum.
@@ -100,7 +102,7 @@ pub(crate) fn restore_content(is_sharded: bool) -> Step {
             "restore a backup with content, or add the original again with the same options: ipfs-cluster-ctl add FILE"
         }
     };
-    Step::either(CONNECT_PROVIDER, upload)
+    Step::either(format!("{REPAIR_BLOCKS}, {CONNECT_PROVIDER}"), upload)
 }
 
 /// Returns the next step if an operator paused the repair.

@@ -5,7 +5,6 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     fmt,
-    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
@@ -235,16 +234,6 @@ pub struct PinReport {
     /// First ones of the repaired blocks.
     #[doc(hidden)]
     pub repaired_blocks: Vec<Cid>,
-    /// Sum of the [`fingerprint`]s of all lost blocks.
-    #[doc(hidden)]
-    pub lost_fingerprint: u64,
-}
-
-/// Returns a number that tells a block from others.
-#[doc(hidden)]
-#[must_use]
-pub fn fingerprint(cid: Cid) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::new().hash_one(cid)
 }
 
 /// Roots of DAGs that were whole a short time ago. Pins that share them need not read them again.
@@ -294,6 +283,8 @@ pub struct PinWalk<'a> {
     pub after_packs: Option<(Timestamp, &'a tokio::sync::Mutex<()>)>,
 }
 
+type Observer<'a> = dyn Fn(Cid, bool) + Sync + 'a;
+
 /// Turn of a walk, which ends before a repair.
 type Turn<'a> = Mutex<Option<MutexGuard<'a, ()>>>;
 
@@ -340,21 +331,27 @@ impl<'a> PinWalk<'a> {
     /// Returns [`IpfsError::NotPinned`] if a block is bad and the node has no such pin. Other errors
     /// mean that the state of the pin is unknown.
     pub async fn run(&self) -> Result<PinReport, IpfsError> {
+        self.run_with(&|_, _| ()).await
+    }
+
+    /// Like [`Self::run`]. Tells at once whether each block that it reads is whole after its repair.
+    #[doc(hidden)]
+    pub async fn run_with(&self, observe: &Observer<'_>) -> Result<PinReport, IpfsError> {
         let mut report = PinReport::default();
-        match self.walk(&mut report).await {
+        match self.walk(&mut report, observe).await {
             // A block that the node refuses must not hide the damage before it.
             Err(IpfsError::Rejected(_)) if report.lost > 0 => Ok(report),
             result => result.map(|()| report),
         }
     }
 
-    async fn walk(&self, report: &mut PinReport) -> Result<(), IpfsError> {
+    async fn walk(&self, report: &mut PinReport, observe: &Observer<'_>) -> Result<(), IpfsError> {
         let turn = &Turn::new(match self.after_packs {
             Some((_, turns)) => Some(turns.lock().await),
             None => None,
         });
         if let Some(cid) = self.suspect {
-            for block in self.check(&[cid], self.repair, turn).await? {
+            for block in self.check(&[cid], self.repair, turn, observe).await? {
                 report.add(cid, &block);
             }
             if report.lost > 0 {
@@ -378,7 +375,9 @@ impl<'a> PinWalk<'a> {
                 && let Some(batch) = self.next_batch(&mut unread, reads.is_empty()).await?
             {
                 let cids = Vec::from_iter(batch.iter().map(|(cid, _)| *cid));
-                reads.push_back(async move { (self.check(&cids, repair, turn).await, batch) });
+                reads.push_back(
+                    async move { (self.check(&cids, repair, turn, observe).await, batch) },
+                );
             }
             let Some((checked, batch)) = reads.next().await else {
                 break;
@@ -491,6 +490,7 @@ impl<'a> PinWalk<'a> {
         cids: &[Cid],
         repair: Repair,
         turn: &Turn<'_>,
+        observe: &Observer<'_>,
     ) -> Result<Vec<CheckedBlock>, IpfsError> {
         let started = Instant::now();
         let states = self.blocks.read(cids).await?;
@@ -509,6 +509,9 @@ impl<'a> PinWalk<'a> {
         let blocks = cids.iter().zip(states);
         let blocks =
             join_all(blocks.map(|(cid, state)| self.repair_block(cid, state, repair))).await;
+        for (cid, block) in cids.iter().zip(&blocks) {
+            observe(*cid, block.data.is_some());
+        }
         let sizes = blocks.iter().filter_map(|block| block.data.as_ref());
         let bytes: usize = sizes.map(Bytes::len).sum();
         for counter in &self.counters {
@@ -574,7 +577,6 @@ impl PinReport {
             return;
         }
         self.lost += 1;
-        self.lost_fingerprint = self.lost_fingerprint.wrapping_add(fingerprint(cid));
         if block.is_corrupt && self.corrupt_blocks.len() < BATCH_BLOCKS_MAX {
             self.corrupt_blocks.push(cid);
         }

@@ -140,7 +140,7 @@ impl PinCopies {
             () if up == 0 || failed > 0 && up - failed < required => CopiesState::Failing,
             () => CopiesState::Fetching,
         };
-        let errors = info.peer_map.values().filter(|peer| !peer.error.is_empty());
+        let errors = info.peer_map.values().filter(|peer| peer.has_failure());
         let error = match (state, errors.min_by_key(|peer| peer.status != PinError)) {
             (CopiesState::NotPinned, _) => "the CID is not pinned".to_owned(),
             (CopiesState::Enough, _) | (_, None) => String::new(),

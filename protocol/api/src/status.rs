@@ -278,7 +278,7 @@ pub struct PinInfoShort {
     /// Time of the latest status change. For completed pins, the time of the request.
     #[serde(default)]
     pub timestamp: Time,
-    /// Latest error. Empty on success.
+    /// Latest error. Empty on success, unless the peer has found damage that may concern a pinned copy.
     #[serde(default)]
     pub error: String,
     /// Number of attempts.
@@ -287,6 +287,15 @@ pub struct PinInfoShort {
     /// Whether the pin has priority in the queue.
     #[serde(default)]
     pub priority_pin: bool,
+}
+
+impl PinInfoShort {
+    /// Returns whether the error tells why the peer has no copy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_failure(&self) -> bool {
+        self.status != TrackerStatus::Pinned && !self.error.is_empty()
+    }
 }
 
 /// Status of a pin on all peers.

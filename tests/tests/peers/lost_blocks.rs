@@ -337,6 +337,40 @@ pub(crate) fn read_without_leaf() {
     });
 }
 
+/// Two of three pins share a lost leaf. No verification follows by itself.
+pub(crate) fn status_after_shared_damage() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let setup = setup(1, from_ref(&kubo)).with_env("CLUSTER_IPFSHTTP_CHECKINTERVAL", "0s");
+        let mut cluster = Cluster::start(setup).await;
+        let peer = &cluster.peers[0];
+        let whole = kubo.run(&["add", "-Q", &write_file(peer).0]);
+        let (path, data) = write_file(peer);
+        let [folder, file] = ["-Qw", "-Q"].map(|flags| kubo.run(&["add", flags, &path]));
+        for cid in [&whole, &folder, &file] {
+            pin_on(peer, cid, &["--wait"]);
+        }
+        delete_block_file(&kubo, &data[300_000..300_032]);
+        assert_eq!(peer.ctl(&["verify", &folder]).0, 4);
+        let doubt = "PINNED: the peer has found damage";
+        let (_, status, _) = peer.ctl(&["status", &file]);
+        assert!(status.contains(doubt), "{status}");
+
+        assert_eq!(peer.ctl(&["pin", "rm", "--wait", &folder]).0, 0);
+        assert_eq!(cluster.peers[0].stop().await, Some(0));
+        cluster.restart(0).await;
+        let peer = &cluster.peers[0];
+        peer.wait_for_ctl(&["status", &file], doubt).await;
+        peer.wait_for_ctl(&["overview"], "has not verified its pins")
+            .await;
+        assert_eq!(peer.ctl(&["verify", "--wait"]).0, 4);
+        cluster
+            .wait_for_status(0, &file, "unexpectedly_unpinned", 1)
+            .await;
+        peer.wait_for_ctl(&["status", &whole], "PINNED |").await;
+    });
+}
+
 /// Damage of a shared leaf is found after the hash of a copy. No verification follows it.
 pub(crate) fn release_after_shared_damage() {
     run_test(async {

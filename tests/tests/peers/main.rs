@@ -22,6 +22,7 @@ mod js_ipfs;
 mod kubo;
 mod kubo_cli;
 mod kubo_unixfs;
+mod late_requests;
 mod libkubo;
 mod lost_blocks;
 mod names;
@@ -245,6 +246,16 @@ const TESTS: &[(&str, &str, fn())] = &[
         "read_backup_or_collection_reveals_a_leaf_that_kubo_has_lost",
         KUBO,
         lost_blocks::read_without_leaf,
+    ),
+    (
+        "status_tells_that_a_pin_may_share_a_lost_leaf",
+        KUBO,
+        lost_blocks::status_after_shared_damage,
+    ),
+    (
+        "collection_of_kubo_keeps_a_pin_that_a_late_request_removes",
+        KUBO,
+        late_requests::collect_after_late_request,
     ),
     (
         "failed_fetch_reveals_a_leaf_that_kubo_has_lost",

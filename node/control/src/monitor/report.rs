@@ -35,6 +35,9 @@ pub(crate) struct PeerReport {
     /// Last time since its start at which the peer found new damage, and forgot its hashes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) damaged_at: Option<Timestamp>,
+    /// Whether the peer knows of a bad block, but not yet of all of its pins.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_unassigned_damage: bool,
 }
 
 /// Problem that only the affected member can detect. Its step needs no quorum.

@@ -150,10 +150,6 @@ impl Cluster {
         let ledger = self.ledger();
         let found = if ledger.is_damaged(seq) {
             Ok(Some("its repair has not ended".to_owned()))
-        } else if ledger.suspects.is_full() {
-            let reason =
-                "Kubo has too many corrupt blocks; `ipfs-cluster-ctl overview` names the next step";
-            return Ok(Confirmation::Unknown(reason.to_owned()));
         } else if ledger.is_hashed(seq, since) {
             self.lost_since_hash(cid).await
         } else if let Some(found) = self.check_copy(pin, since, checks_max).await {
@@ -215,7 +211,6 @@ impl Cluster {
             let ledger = self.ledger();
             let hashing = ledger.hashing(&**ipfs, pin.seq, &pin.spec, Repair::Never);
             hashing.report_lost_root();
-            self.verifier().passes.set_suspect();
         } else {
             self.start_check(pin, CLIENT_CHECKS_MAX, true);
         }
@@ -319,9 +314,6 @@ impl Cluster {
         })?;
         if report.lost == 0 {
             ledger.set_hashed(pin.seq, started_at.elapsed());
-        } else if !hashing.is_known {
-            // Other pins may have the same blocks.
-            self.verifier().passes.set_suspect();
         }
         Ok(report.damage)
     }

@@ -19,7 +19,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::events::send_to_members;
+use super::{damage::Damage, events::send_to_members};
 use crate::cluster::Cluster;
 
 /// Interval and timeout of the checks.
@@ -27,13 +27,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of blocks in a request to hash them.
 pub(super) const SEARCHED_BLOCKS_MAX: usize = 32;
 
-/// Records a block. Returns whether it is new.
+/// Records a block. Returns whether the peer begins to follow it.
 pub(super) fn add(cluster: &Cluster, cid: Cid) -> bool {
-    let is_new = cluster.ledger().suspects.add_block(cid, wall_clock());
+    let (ledger, now) = (cluster.ledger(), wall_clock());
+    ledger.add_damage(Damage::Block(cid, now));
+    let is_new = ledger.suspects.add_block(cid, now);
     if is_new {
         tracing::error!(%cid, "IPFS node has corrupt block");
-        cluster.ledger().forget_hashes();
-        cluster.verifier().passes.set_suspect();
+        ledger.add_damage(Damage::Symptom(now));
         cluster.report_damage();
     }
     is_new
@@ -80,29 +81,25 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
     if blocks.is_empty() {
         return;
     }
-    let was_full = suspects.is_full();
     for cid in blocks {
         let read_at = wall_clock();
         match timeout(CHECK_INTERVAL, stored.read_large(&cid)).await {
-            Ok(Ok(Some(BlockState::Whole(_)))) => suspects.remove_block(cid),
+            Ok(Ok(Some(BlockState::Whole(_)))) => {
+                suspects.remove_block(cid);
+                cluster.ledger().damage.forget_block(cid);
+            }
             Ok(Ok(Some(BlockState::Missing))) => missing.push(cid),
             Ok(Ok(_)) => {
                 suspects.set_kept(read_at);
-                // One block keeps the warning, so the others need a read only if the list is full.
-                if !was_full {
-                    break;
-                }
+                // One block keeps the warning.
+                break;
             }
             Ok(Err(IpfsError::Rejected(_))) => {}
             _ => break,
         }
     }
     if let Some(since) = suspects.set_missing(&missing) {
-        cluster.verifier().passes.ensure_pass_since(since);
-    }
-    if was_full && !suspects.is_full() {
-        // Further blocks have not counted as new.
-        cluster.ledger().forget_hashes();
+        cluster.ledger().add_damage(Damage::Symptom(since));
     }
     if let Some(started_at) = verified_at {
         suspects.set_verified(started_at, wall_clock());

@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use ipfs_cluster_ipfs::integrity::{BlockEvent, fingerprint};
+use ipfs_cluster_ipfs::integrity::BlockEvent;
 use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
     rpc::{DamageEvent, RpcRequest},
@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::corrupt;
+use super::{corrupt, damage::Damage};
 use crate::cluster::Cluster;
 
 /// Maximum number of events in each [`BUDGET_PERIOD`], so that a failing disk does not displace all
@@ -76,7 +76,7 @@ pub(super) async fn follow_blocks(
     loop {
         let (is_repaired, detail) = match blocks.recv().await {
             Ok(BlockEvent::Corrupt(cid)) => {
-                cluster.ledger().add_bad_blocks(fingerprint(cid));
+                cluster.ledger().add_damage(Damage::Discarded(cid));
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::KeptCorrupt(cid)) if corrupt::add(cluster, cid) => {
@@ -85,7 +85,7 @@ pub(super) async fn follow_blocks(
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::Replaced(cid)) => {
-                cluster.ledger().remove_bad_blocks(fingerprint(cid));
+                cluster.ledger().damage.forget_block(cid);
                 (true, format!("block {cid} is replaced"))
             }
             Ok(BlockEvent::Searched { cid, root }) => {
@@ -95,7 +95,7 @@ pub(super) async fn follow_blocks(
             }
             Ok(_) => continue,
             Err(RecvError::Lagged(_)) => {
-                forget_hashes_if_damaged(cluster);
+                record_found_damage(cluster);
                 continue;
             }
             Err(RecvError::Closed) => return pending().await,
@@ -111,14 +111,14 @@ pub(super) async fn follow_reports(cluster: &Cluster) {
     // The store also finds damage while it opens.
     reports.mark_changed();
     while reports.changed().await.is_ok() {
-        forget_hashes_if_damaged(cluster);
+        record_found_damage(cluster);
     }
     pending().await
 }
 
-fn forget_hashes_if_damaged(cluster: &Cluster) {
+fn record_found_damage(cluster: &Cluster) {
     if cluster.ipfs().has_found_damage() {
-        cluster.ledger().forget_hashes();
+        cluster.ledger().add_damage(Damage::Copies);
     }
 }
 

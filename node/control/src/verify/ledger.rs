@@ -3,7 +3,7 @@
 //! The sets are bitmaps, so ten million pins take about a megabyte.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::VecDeque,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -26,8 +26,12 @@ use roaring::RoaringTreemap;
 use tokio::{sync::Notify, time::Instant};
 
 use super::{
-    corrupt::report_if_corrupt, events::EventQueue, pinned_once::PinnedOnce,
-    repairs::RepairedBlocks, suspects::Suspects,
+    corrupt::report_if_corrupt,
+    damage::{Damage, KnownDamage},
+    events::EventQueue,
+    pinned_once::PinnedOnce,
+    repairs::RepairedBlocks,
+    suspects::Suspects,
 };
 
 /// Time for which a hashed copy permits the release of other copies.
@@ -38,8 +42,6 @@ const PERIOD: Duration = Duration::from_secs(300);
 const PERIODS_MAX: usize = 512;
 /// Maximum number of damaged copies whose lost block is known.
 const LOST_BLOCKS_MAX: usize = 4096;
-/// Maximum number of remembered findings of bad blocks. Further ones do not count as new damage.
-const FINDINGS_MAX: usize = 1 << 16;
 /// Maximum number of remembered updates. Others need a hash of the whole copy.
 const UPDATES_MAX: usize = 4096;
 
@@ -50,6 +52,7 @@ pub(crate) struct CopyLedger {
     /// Notified after a copy has become damaged.
     damage_added: Notify,
     pub(super) events: EventQueue,
+    pub(crate) damage: KnownDamage,
     pub(crate) suspects: Suspects,
     pub(crate) pinned_once: PinnedOnce,
     /// Number of bytes that were hashed since the start.
@@ -72,10 +75,8 @@ struct Sets {
     damaged_at: Option<Timestamp>,
     /// Damaged copies that the tracker does not know yet.
     untracked: RoaringTreemap,
-    /// First lost block of a copy, and the fingerprint of all of them.
-    lost_blocks: LinkedHashMap<PinSeq, (Cid, u64)>,
-    /// Fingerprints of the sets of bad blocks that readers have found.
-    findings: BTreeSet<u64>,
+    /// First lost block of a copy.
+    lost_blocks: LinkedHashMap<PinSeq, Cid>,
     /// Copies that were pinned by their difference to a CID, with the time.
     updates: LinkedHashMap<PinSeq, (Cid, Instant)>,
 }
@@ -98,6 +99,8 @@ pub(crate) struct Hashing<'a> {
     pub(super) walk: PinWalk<'a>,
     /// Whether the tracker already repairs the copy, and reports the events.
     pub(crate) is_known: bool,
+    /// Start of the pass that reads the copy, which counts as the time of its findings.
+    pub(super) pass_start: Option<Timestamp>,
     node: &'a dyn IpfsNode,
 }
 
@@ -119,6 +122,7 @@ impl CopyLedger {
             spec,
             walk,
             is_known: self.is_damaged(seq),
+            pass_start: None,
             node,
         }
     }
@@ -207,7 +211,7 @@ impl CopyLedger {
         }
     }
 
-    /// Requires a new hash of each copy, because any of them may have a block that is newly known to be bad.
+    /// Requires a new hash of each copy. [`Self::add_damage`] decides on that.
     pub(super) fn forget_hashes(&self) {
         let mut sets = self.sets.lock();
         sets.hashed.clear();
@@ -260,7 +264,7 @@ impl CopyLedger {
         sets.untracked |= seqs;
         drop(sets);
         if is_new {
-            self.forget_hashes();
+            self.add_damage(Damage::Copies);
         }
         self.damage_added.notify_one();
     }
@@ -271,34 +275,16 @@ impl CopyLedger {
         self.forget_hash(seq);
         let is_new = self.sets.lock().damaged.insert(seq.0);
         if is_new {
-            self.forget_hashes();
+            self.add_damage(Damage::Copies);
         }
-    }
-
-    /// Records the fingerprint of bad blocks. The same blocks are new damage only once.
-    pub(super) fn add_bad_blocks(&self, fingerprint: u64) {
-        let mut sets = self.sets.lock();
-        if sets.findings.len() < FINDINGS_MAX && sets.findings.insert(fingerprint) {
-            drop(sets);
-            self.forget_hashes();
-        }
-    }
-
-    /// Records that these blocks are whole again.
-    pub(super) fn remove_bad_blocks(&self, fingerprint: u64) {
-        self.sets.lock().findings.remove(&fingerprint);
     }
 
     /// Ends the damage of a copy that is whole, or that this peer no longer holds.
     pub(crate) fn remove_damaged(&self, seq: PinSeq) {
         let mut sets = self.sets.lock();
-        if sets.damaged.remove(seq.0) && sets.damaged.is_empty() {
-            sets.findings.clear();
-        }
+        sets.damaged.remove(seq.0);
         sets.untracked.remove(seq.0);
-        if let Some((_, fingerprint)) = sets.lost_blocks.remove(&seq) {
-            sets.findings.remove(&fingerprint);
-        }
+        sets.lost_blocks.remove(&seq);
     }
 
     /// Waits for damaged copies that no earlier call returned. Cancel-safe.
@@ -344,8 +330,7 @@ fn name_prefix(spec: &PinSpec) -> String {
 impl Hashing<'_> {
     /// Starts with the block that the copy lacked the last time.
     pub(crate) fn starting_at_lost_block(mut self) -> Self {
-        let lost = self.ledger.sets.lock().lost_blocks.get(&self.seq).copied();
-        self.walk.suspect = lost.map(|(block, _)| block);
+        self.walk.suspect = self.ledger.sets.lock().lost_blocks.get(&self.seq).copied();
         self
     }
 
@@ -355,13 +340,15 @@ impl Hashing<'_> {
             ledger, seq, spec, ..
         } = *self;
         let started_at = Instant::now();
-        let report = self.walk.run().await?;
+        let observe = |cid, is_whole| self.observe(cid, is_whole);
+        let report = self.walk.run_with(&observe).await?;
         ledger.repaired_blocks.add(&report, started_at);
         let was_damaged = ledger.is_damaged(seq);
         let new_damage = report.damage.as_ref();
         let new_damage = new_damage.filter(|_| !self.is_known && !was_damaged);
         if let Some(cause) = new_damage {
             ledger.report_damage(spec, cause);
+            ledger.add_damage(Damage::Symptom(self.finding_time()));
         }
         let Some(lost_block) = report.lost_block else {
             if new_damage.is_some() {
@@ -371,11 +358,9 @@ impl Hashing<'_> {
             return Ok(report);
         };
         self.set_damaged();
-        // A walk that has ended at the known block tells nothing new.
-        if self.walk.suspect != Some(lost_block) {
-            ledger.add_bad_blocks(report.lost_fingerprint);
+        {
             let lost_blocks = &mut ledger.sets.lock().lost_blocks;
-            lost_blocks.insert(seq, (lost_block, report.lost_fingerprint));
+            lost_blocks.insert(seq, lost_block);
             if lost_blocks.len() > LOST_BLOCKS_MAX {
                 lost_blocks.pop_front();
             }
@@ -387,12 +372,34 @@ impl Hashing<'_> {
         Ok(report)
     }
 
+    fn observe(&self, cid: Cid, is_whole: bool) {
+        let ledger = self.ledger;
+        if is_whole {
+            return ledger.damage.forget_block(cid);
+        }
+        if !self.is_known {
+            // The copy counted as whole, so its block may have been whole since the last pass.
+            ledger.damage.forget_verified_block(cid);
+        }
+        // Only a later pass finds all pins of a block in Kubo. For the embedded node, the tracker does.
+        let at = match self.node.stored_blocks().hashes_new_pins() {
+            true => self.finding_time(),
+            false => wall_clock(),
+        };
+        ledger.add_damage(Damage::Block(cid, at));
+    }
+
+    fn finding_time(&self) -> Timestamp {
+        self.pass_start.unwrap_or_else(wall_clock)
+    }
+
     /// Reports and records without a read that the copy lacks its root block.
     pub(super) fn report_lost_root(&self) {
         if !self.is_known {
             let cause = "the IPFS node lost the root block";
             self.ledger.report_damage(self.spec, cause);
         }
+        self.observe(self.spec.cid, false);
         self.set_damaged();
     }
 
@@ -497,23 +504,6 @@ mod tests {
             let counts = [1, 2].map(|seq| ledger.is_hashed(PinSeq(seq), None));
             assert_eq!(counts, [is_known; 2]);
         }
-    }
-
-    #[tokio::test]
-    async fn same_bad_blocks_are_new_damage_only_after_a_repair() {
-        let ledger = CopyLedger::default();
-        let is_new = |fingerprint| {
-            hash(&ledger, 1);
-            ledger.add_bad_blocks(fingerprint);
-            !ledger.is_hashed(PinSeq(1), None)
-        };
-        ledger.add_damaged(&[2, 3].into_iter().collect());
-        assert_eq!([7, 8, 7].map(is_new), [true, true, false]);
-        ledger.remove_damaged(PinSeq(3));
-        ledger.remove_bad_blocks(8);
-        assert_eq!([7, 8].map(is_new), [false, true]);
-        ledger.remove_damaged(PinSeq(2));
-        assert!(is_new(7));
     }
 
     #[tokio::test(start_paused = true)]

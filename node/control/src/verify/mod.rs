@@ -11,6 +11,7 @@
 
 mod confirm;
 mod corrupt;
+mod damage;
 mod events;
 mod failed_fetches;
 mod ledger;
@@ -75,15 +76,15 @@ pub(crate) struct Verifier {
 }
 
 impl Cluster {
-    /// Schedules a pass if Kubo has aborted a collection, which it does while any pin lacks a block.
-    /// Further aborts schedule none until a copy is repaired or a collection succeeds.
+    /// Records damage if Kubo has aborted a collection, which it does while any pin lacks a block.
+    /// Further aborts are no new damage until a copy is repaired or a collection succeeds.
     pub(crate) fn record_collection(&self, is_aborted: bool) {
         let [[_, repaired], _] = self.ledger().damage_counts();
         let (verifier, now) = (self.verifier(), is_aborted.then_some(repaired));
         let before = std::mem::replace(&mut *verifier.aborted_at.lock(), now);
         if is_aborted && before != now {
-            self.ledger().forget_hashes();
-            verifier.passes.set_suspect();
+            self.ledger().add_damage(damage::Damage::UnnamedBlock);
+            self.report_damage();
         }
     }
 }

@@ -122,6 +122,12 @@ impl Throttle {
     }
 }
 
+impl PassRecord {
+    pub(super) fn is_over_all_pins(&self) -> bool {
+        self.selection.is_empty() || self.report.total.is_some()
+    }
+}
+
 impl Pass {
     pub(super) fn new(record: PassRecord) -> Arc<Self> {
         Arc::new(Self {
@@ -331,11 +337,6 @@ impl Run<'_> {
                 Err(IpfsError::NotPinned) => return Ok(Examined::Gone),
                 report => report?,
             };
-            if report.damage.is_some() && !hashing.is_known {
-                // Pins outside of the selection may have the same blocks.
-                let started_at = self.pass.record.lock().started_at;
-                cluster.verifier().passes.ensure_pass_since(started_at);
-            }
             if repair == Repair::Fetch
                 && !self.pass.is_scheduled()
                 && report.lost == report.corrupt_blocks.len() as u64
@@ -375,6 +376,7 @@ impl Run<'_> {
         let PassRecord {
             pack, started_at, ..
         } = *self.pass.record.lock();
+        hashing.pass_start = Some(started_at);
         hashing.walk.after_packs =
             (pack.is_some() && !hashing.is_known).then_some((started_at, &self.turns));
         hashing

@@ -34,6 +34,7 @@ use tokio::{
 
 use super::{
     Settings, corrupt,
+    damage::{Damage, SavedDamage},
     pass::{Pass, PassRecord, Throttle},
     repairs::Repairs,
     selection::Position,
@@ -75,17 +76,17 @@ struct Times {
     verified_at: Option<Timestamp>,
     /// Start of the last scheduled pass.
     scheduled_at: Option<Timestamp>,
-    /// Whether the IPFS node has reported damage that no pass has followed yet.
+    /// Whether damage needs a pass. Only files of earlier versions have this instead of [`Saved::damage`].
     #[serde(default)]
     is_suspect: bool,
 }
 
 impl Times {
     /// Returns whether a scheduled pass should start. A time in the future results from a wrong clock.
-    fn is_due(&self, interval: Duration, now: Timestamp) -> bool {
+    fn is_due(&self, has_damage: bool, interval: Duration, now: Timestamp) -> bool {
         let is_recent = |at: Timestamp| at.0.abs_diff(now.0) < millis(interval);
         let mut starts = [self.verified_at, self.scheduled_at].into_iter().flatten();
-        !interval.is_zero() && (self.is_suspect || !starts.any(is_recent))
+        !interval.is_zero() && (has_damage || !starts.any(is_recent))
     }
 
     fn last_verified(&self, interval: Duration, now: Timestamp) -> LastVerified {
@@ -106,6 +107,8 @@ pub(super) struct Saved {
     #[serde(default)]
     repairs: Repairs,
     #[serde(default)]
+    damage: SavedDamage,
+    #[serde(default)]
     suspects: SavedSuspects,
     #[serde(default)]
     pinned_once: Bytes,
@@ -122,8 +125,6 @@ struct Entry {
 struct State {
     interval: Duration,
     times: Times,
-    /// Number of damage reports of the IPFS node at the last check of the schedule.
-    damage_reports: u64,
     /// Passes, the oldest first.
     entries: Vec<Entry>,
     repairs: Repairs,
@@ -210,7 +211,10 @@ impl Passes {
         cluster.ledger().add_damaged(&damaged);
         cluster.ledger().suspects.load(saved.suspects, wall_clock());
         cluster.ledger().pinned_once.load(&saved.pinned_once);
-        saved.times.is_suspect |= *cluster.ipfs().damage_reports().borrow() > 0;
+        cluster.ledger().damage.load(saved.damage);
+        if std::mem::take(&mut saved.times.is_suspect) || damage_reports(cluster) > 0 {
+            cluster.ledger().add_damage(Damage::Symptom(wall_clock()));
+        }
         saved.times.first_start.get_or_insert_with(wall_clock);
         let entries = saved.passes.into_iter().map(|record| {
             let pass = Pass::new(record);
@@ -220,31 +224,10 @@ impl Passes {
         *self.state.lock() = Some(State {
             interval: settings.interval,
             times: saved.times,
-            damage_reports: 0,
             entries: entries.collect(),
             repairs: saved.repairs,
         });
         file
-    }
-
-    /// Schedules a pass, because damage may concern any copy.
-    pub(crate) fn set_suspect(&self) {
-        let _ = self.with(|state| state.times.is_suspect = true);
-        self.changed.notify_one();
-    }
-
-    /// Like [`Self::set_suspect`], unless a running pass over all pins has started since this time.
-    pub(super) fn ensure_pass_since(&self, since: Timestamp) {
-        let is_covered = self.with(|state| {
-            let mut passes = state.entries.iter().map(|entry| entry.pass.record.lock());
-            passes.any(|pass| {
-                let reads_all = pass.report.state.is_active() && pass.report.total.is_some();
-                reads_all && pass.started_at >= since
-            })
-        });
-        if !is_covered.unwrap_or(false) {
-            self.set_suspect();
-        }
     }
 
     fn report_repairs(&self, cluster: &Cluster) {
@@ -317,15 +300,16 @@ impl Passes {
     }
 
     async fn schedule(&self, cluster: &Cluster) -> Result<(), ClusterError> {
-        let reports = *cluster.ipfs().damage_reports().borrow();
+        let unverified = cluster.ledger().damage.unverified(damage_reports(cluster));
         let is_due = self.with(|state| {
             let active = || state.entries.iter().filter(|e| e.pass.is_active());
-            let is_running = active().any(|e| e.pass.is_scheduled());
-            // A pass that finds damage needs no successor, or a failing disk would get no rest.
-            let reads_all = active().any(|e| e.pass.record.lock().report.total.is_some());
-            let is_new = std::mem::replace(&mut state.damage_reports, reports) < reports;
-            state.times.is_suspect |= is_new && !reads_all;
-            !is_running && state.times.is_due(state.interval, wall_clock())
+            let covers = |entry: &Entry| {
+                let pass = entry.pass.record.lock();
+                pass.is_over_all_pins() && Some(pass.started_at) >= unverified
+            };
+            let has_damage = unverified.is_some() && !active().any(covers);
+            !active().any(|e| e.pass.is_scheduled())
+                && state.times.is_due(has_damage, state.interval, wall_clock())
         });
         if is_due? {
             let mut record = new_record(cluster, String::new()).await?;
@@ -333,14 +317,14 @@ impl Passes {
                 // The pass also covers the damage that was found meanwhile.
                 record.started_at = wall_clock();
                 state.times.scheduled_at = Some(record.started_at);
-                state.times.is_suspect = false;
                 state.add(record)
             })??;
         }
         Ok(())
     }
 
-    fn finish(&self, pass: &Pass, has_read_all: bool, damage_reports: u64) {
+    fn finish(&self, cluster: &Cluster, pass: &Pass, has_read_all: bool) {
+        let is_over_all_pins = pass.record.lock().is_over_all_pins();
         let PassRecord {
             selection,
             started_at,
@@ -350,9 +334,11 @@ impl Passes {
         if has_read_all {
             let _ = self.with(|state| state.set_verified(started_at));
         }
-        if selection.is_empty() {
-            let _ = self.with(|state| state.damage_reports = damage_reports);
+        if is_over_all_pins {
+            let damage = &cluster.ledger().damage;
+            damage.set_verified(started_at, damage_reports(cluster));
         }
+        cluster.report_damage();
         pass.set_state(VerifyState::Done, "");
         let (copies, bytes) = (report.copies, report.bytes);
         if copies.examined() > 0 {
@@ -368,6 +354,10 @@ impl Passes {
         }
         self.changed.notify_one();
     }
+}
+
+fn damage_reports(cluster: &Cluster) -> u64 {
+    *cluster.ipfs().damage_reports().borrow()
 }
 
 async fn new_record(cluster: &Cluster, selection: String) -> Result<PassRecord, ClusterError> {
@@ -414,12 +404,14 @@ pub(super) async fn run(
             }
             passes.update_last_verified();
             passes.report_repairs(cluster);
+            cluster.report_damage();
             let (saved_suspects, additions) = suspects.snapshot();
             let saved = passes.with(|state| Saved {
                 times: state.times,
                 repairs: state.repairs,
                 passes: state.entries.iter().map(|e| e.pass.snapshot()).collect(),
                 damaged: cluster.ledger().damaged(SAVED_DAMAGED_MAX),
+                damage: cluster.ledger().damage.snapshot(),
                 suspects: saved_suspects,
                 pinned_once: cluster.ledger().pinned_once.snapshot(),
             });
@@ -440,8 +432,7 @@ pub(super) async fn run(
                     let has_read_all = pass.run(cluster, settings, rate).await;
                     let started_at = pass.record.lock().started_at;
                     corrupt::check(cluster, has_read_all.then_some(started_at)).await;
-                    let reports = *cluster.ipfs().damage_reports().borrow();
-                    passes.finish(&pass, has_read_all, reports);
+                    passes.finish(cluster, &pass, has_read_all);
                 });
                 entry.abort = Some(abort);
                 running.push(run.boxed());
@@ -452,6 +443,7 @@ pub(super) async fn run(
                 biased;
                 () = passes.changed.notified() => {}
                 () = suspects.unsaved.notified() => {}
+                () = cluster.ledger().damage.added.notified() => {}
                 () = sleep(SAVE_INTERVAL) => {}
             }
         };
@@ -484,14 +476,16 @@ mod tests {
     #[test]
     fn pass_is_due_each_interval() {
         let mut times = Times::default();
-        assert!(times.is_due(WEEK, day(100)) && !times.is_due(Duration::ZERO, day(100)));
+        assert!(
+            times.is_due(false, WEEK, day(100)) && !times.is_due(false, Duration::ZERO, day(100))
+        );
         times.scheduled_at = Some(day(100));
-        assert!(!times.is_due(WEEK, day(106)) && times.is_due(WEEK, day(107)));
+        assert!(!times.is_due(false, WEEK, day(106)) && times.is_due(false, WEEK, day(107)));
         times.verified_at = Some(day(105));
-        assert!(!times.is_due(WEEK, day(111)) && times.is_due(WEEK, day(112)));
-        assert!(times.is_due(WEEK, day(50)), "the clock was ahead");
-        times.is_suspect = true;
-        assert!(times.is_due(WEEK, day(106)) && !times.is_due(Duration::ZERO, day(106)));
+        assert!(!times.is_due(false, WEEK, day(111)) && times.is_due(false, WEEK, day(112)));
+        assert!(times.is_due(false, WEEK, day(50)), "the clock was ahead");
+        assert!(times.is_due(true, WEEK, day(106)));
+        assert!(!times.is_due(true, Duration::ZERO, day(106)));
     }
 
     #[test]

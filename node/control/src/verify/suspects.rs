@@ -120,13 +120,7 @@ impl Suspects {
         matches!(self.first_block(), Some((_, false)))
     }
 
-    /// Returns whether the list is full while Kubo keeps one of its blocks. A further block then does not count as new.
-    pub(super) fn is_full(&self) -> bool {
-        let state = self.state.lock();
-        !state.are_gone && state.blocks.len() >= BLOCKS_MAX
-    }
-
-    /// Records that Kubo has a corrupt block. Returns whether the block is new.
+    /// Records that Kubo has a corrupt block. Returns whether it was added to the list.
     pub(super) fn add_block(&self, cid: Cid, now: Timestamp) -> bool {
         let mut state = self.state.lock();
         let is_unknown = !state.blocks.contains(&cid);
@@ -267,13 +261,13 @@ mod tests {
     }
 
     #[test]
-    fn each_further_block_is_new_until_the_list_is_full() {
+    fn each_further_block_is_followed_until_the_list_is_full() {
         let suspects = Suspects::default();
-        let add = |n| (suspects.is_full(), suspects.add_block(cid(n), Timestamp(1)));
-        assert!((0..BLOCKS_MAX).all(|n| add(n) == (false, true)));
-        assert_eq!(add(BLOCKS_MAX), (true, false));
+        let add = |n| suspects.add_block(cid(n), Timestamp(1));
+        assert!((0..BLOCKS_MAX).all(add));
+        assert!(!add(BLOCKS_MAX));
         suspects.set_missing(&suspects.blocks());
-        assert_eq!(add(BLOCKS_MAX), (false, true));
+        assert!(add(BLOCKS_MAX));
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! an abandoned request can therefore remove the pin that another one has made. To keep that time short, another command
 //! searches for the root, and a dropped request stays open until Kubo begins to respond or the timeout of pins ends.
 //! `diag/cmds` then shows when Kubo has canceled it. A closed connection ends with a reset, so that the system does not
-//! deliver its request after an outage of the network.
+//! deliver its request after an outage of the network. A proxy may still do that; see [`super::late`].
 //!
 //! **Invariant:** `pin`, `unpin` and `pin_mode` of a CID wait until Kubo no longer lists a request that it has received.
 //! If the connection has failed before a response, or Kubo refuses the list, they wait until [`GRACE`] after a later response.
@@ -109,10 +109,11 @@ impl RunningPin<'_> {
         command: Command,
         stays_open: bool,
     ) -> Result<RpcResponse, IpfsError> {
-        let (rpc, timeout) = (kubo.rpc.clone(), kubo.timeouts.pin);
+        let (kubo, cid) = (kubo.clone(), self.cid);
         let (command, has_arrived) = (command.with_tag(self.tag), self.has_arrived.clone());
         let request = async move {
-            let response = rpc.post(command, timeout).await;
+            let post = kubo.rpc.post(command, kubo.timeouts.pin);
+            let response = kubo.send_recorded(cid, post).await;
             let is_unknown = matches!(response, Err(IpfsError::Unreachable(_)));
             has_arrived.store(!is_unknown, Ordering::Relaxed);
             response

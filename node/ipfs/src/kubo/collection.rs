@@ -76,14 +76,8 @@ impl Kubo {
         if pins.is_empty() {
             return self.collect_garbage().await;
         }
-        let directory = directory_of(pins);
-        let copy = Command::new("files/cp")
-            .with_argument("arg", format!("/ipfs/{}", directory.cid))
-            .with_argument("arg", SPARED_PATH)
-            .with_argument("offline", true);
-        self.send_blocks(&[directory]).await?;
         *lacks_spared = false;
-        self.run_on_files(copy).await?;
+        self.add_entry(SPARED_PATH, pins).await?;
         // Only a failure to spare the pins is the error of this function.
         let events = stream::iter([self.collect_garbage().await]).try_flatten();
         let node = self.clone();
@@ -135,12 +129,8 @@ impl Kubo {
     /// Removes the entry of an ended or interrupted collection. No other one adds it while the result exists.
     pub(super) async fn remove_leftover(&self) -> Result<OwnedMutexGuard<bool>, IpfsError> {
         let mut lacks_spared = self.lacks_spared.clone().lock_owned().await;
-        if !*lacks_spared && self.has_spared().await? {
-            let command = Command::new("files/rm")
-                .with_argument("arg", SPARED_PATH)
-                .with_argument("recursive", true)
-                .with_argument("force", true);
-            self.run_on_files(command).await?;
+        if !*lacks_spared {
+            self.remove_entry(SPARED_PATH).await?;
         }
         *lacks_spared = true;
         Ok(lacks_spared)
@@ -148,7 +138,7 @@ impl Kubo {
 
     /// Fails if the mutable files have the entry, which a collection of another process may need.
     pub(super) async fn check_only_own_files(&self) -> Result<(), IpfsError> {
-        match self.has_spared().await? {
+        match self.has_entry(SPARED_PATH).await? {
             true => Err(IpfsError::Rejected(format!(
                 "the mutable files have the entry of an `ipfs gc`; wait for the end of that collection, or after an \
                  interruption run `ipfs files rm -r {SPARED_PATH}`"
@@ -157,15 +147,41 @@ impl Kubo {
         }
     }
 
-    async fn has_spared(&self) -> Result<bool, IpfsError> {
-        let command = Command::new("files/stat").with_argument("arg", SPARED_PATH);
+    /// Adds an entry to the mutable files, which keeps the stored blocks of these pins.
+    pub(super) async fn add_entry(
+        &self,
+        path: &str,
+        pins: &[(Cid, PinMode)],
+    ) -> Result<(), IpfsError> {
+        let directory = directory_of(pins);
+        let copy = Command::new("files/cp")
+            .with_argument("arg", format!("/ipfs/{}", directory.cid))
+            .with_argument("arg", path)
+            .with_argument("offline", true);
+        self.send_blocks(&[directory]).await?;
+        self.run_on_files(copy).await
+    }
+
+    pub(super) async fn remove_entry(&self, path: &str) -> Result<(), IpfsError> {
+        if !self.has_entry(path).await? {
+            return Ok(());
+        }
+        let command = Command::new("files/rm")
+            .with_argument("arg", path)
+            .with_argument("recursive", true)
+            .with_argument("force", true);
+        self.run_on_files(command).await
+    }
+
+    pub(super) async fn has_entry(&self, path: &str) -> Result<bool, IpfsError> {
+        let command = Command::new("files/stat").with_argument("arg", path);
         match self.run_on_files(command).await {
             Err(error @ IpfsError::Unreachable(_)) => Err(error),
             found => Ok(found.is_ok()),
         }
     }
 
-    async fn run_on_files(&self, command: Command) -> Result<(), IpfsError> {
+    pub(super) async fn run_on_files(&self, command: Command) -> Result<(), IpfsError> {
         let timeout = self.timeouts.request;
         let response = self.rpc.post(command, timeout).await?;
         response.bytes(JSON_BODY_BYTES_MAX, timeout).await.map(drop)

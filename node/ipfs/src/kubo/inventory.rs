@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::{
     Kubo,
+    late::LATE_PATH,
     pins::{PinLsResponse, mode_name, parse_pin_line},
     rpc::Command,
 };
@@ -107,13 +108,26 @@ impl Kubo {
 
     /// Returns the root of the mutable files (`ipfs files`), or `None` if there are no files.
     pub async fn mutable_root(&self) -> Result<Option<Cid>, IpfsError> {
+        let (root, has_late_entries) = self.files_of_users().await?;
+        match root.is_some() && has_late_entries {
+            true => Err(IpfsError::Rejected(format!(
+                "the mutable files have entries of the peer; stop it, and run `ipfs files rm -r {LATE_PATH}`"
+            ))),
+            false => Ok(root),
+        }
+    }
+
+    /// Returns the root unless it only has [`LATE_PATH`], and whether it has that.
+    async fn files_of_users(&self) -> Result<(Option<Cid>, bool), IpfsError> {
         let command = Command::new("files/stat").with_argument("arg", "/");
         let stat: FilesStatResponse = self.rpc.post_json(command, self.timeouts.request).await?;
         if stat.entries == 0 {
-            return Ok(None);
+            return Ok((None, false));
         }
         self.check_only_own_files().await?;
-        Ok(Some(stat.root))
+        let has_late_entries = self.has_entry(LATE_PATH).await?;
+        let has_others = stat.entries > u64::from(has_late_entries);
+        Ok((has_others.then_some(stat.root), has_late_entries))
     }
 
     /// Returns the names of the keys for IPNS, without the key of the node itself.
@@ -135,9 +149,10 @@ impl Kubo {
 
     /// The key of the node itself counts only while the node publishes a name with it.
     pub(super) async fn files_and_keys(&self) -> Result<OwnData, IpfsError> {
-        let files = {
+        self.end_protections().await?;
+        let (files, _) = {
             let _turn = self.remove_leftover().await?;
-            self.mutable_root().await?
+            self.files_of_users().await?
         };
         let mut keys = self.keys().await?;
         if self.own_name().await?.is_none() {

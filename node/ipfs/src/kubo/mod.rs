@@ -9,6 +9,7 @@ mod capacity;
 mod collection;
 mod integrity;
 mod inventory;
+mod late;
 mod paths;
 mod pins;
 mod records;
@@ -98,6 +99,7 @@ pub struct Kubo {
     /// Whether the mutable files are known to have no entry for spared pins. Held while a collection uses it.
     lacks_spared: Arc<tokio::sync::Mutex<bool>>,
     abandoned: Arc<abandoned::AbandonedPins>,
+    late: Option<Arc<late::LateRequests>>,
     block_events: broadcast::Sender<BlockEvent>,
     write_check: Arc<write_check::WriteCheck>,
     denylist: Denylist,
@@ -181,6 +183,7 @@ impl Kubo {
             gc_started_at: Arc::default(),
             lacks_spared: Arc::default(),
             abandoned: Arc::default(),
+            late: None,
             block_events: broadcast::Sender::new(QUEUED_EVENTS_MAX),
             write_check: Arc::default(),
             denylist: Denylist::default(),
@@ -261,16 +264,23 @@ impl IpfsNode for Kubo {
     ) -> Result<(), IpfsError> {
         self.denylist.check_cid(&request.cid)?;
         self.wait_for_abandoned(request.cid).await?;
-        if request.mode == PinMode::Recursive && self.update_pin(&request).await {
-            return Ok(());
+        if request.mode != PinMode::Recursive || !self.update_pin(&request).await {
+            self.add_pin(&request, &mut progress).await?;
         }
-        self.add_pin(&request, &mut progress).await
+        let cid = request.cid;
+        if self.late_requests(cid).is_some() && self.protected_pin_mode(cid).await?.is_none() {
+            let text = "a late request has removed the new pin";
+            return Err(IpfsError::Unreachable(text.into()));
+        }
+        Ok(())
     }
 
     async fn unpin(&self, cid: Cid) -> Result<(), IpfsError> {
         self.wait_for_abandoned(cid).await?;
+        self.unprotect(cid).await?;
         let command = Command::new("pin/rm").with_argument("arg", cid);
-        let _: de::IgnoredAny = self.rpc.post_json(command, self.timeouts.unpin).await?;
+        let request = self.rpc.post_json(command, self.timeouts.unpin);
+        let _: de::IgnoredAny = self.send_recorded(cid, request).await?;
         Ok(())
     }
 
@@ -280,15 +290,11 @@ impl IpfsNode for Kubo {
 
     async fn pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
         self.wait_for_abandoned(cid).await?;
-        for mode in [PinMode::Recursive, PinMode::Direct] {
-            if self.pin_name(cid, mode, false).await?.is_some() {
-                return Ok(Some(mode));
-            }
-        }
-        Ok(None)
+        self.protected_pin_mode(cid).await
     }
 
     async fn pins(&self) -> Result<IpfsStream<(Cid, PinMode)>, IpfsError> {
+        self.protect_all().await?;
         let recursive = self.pins_of_mode(PinMode::Recursive).await?;
         // Kubo holds a read lock until a list is read, and a waiting pin blocks the next list.
         let node = self.clone();

@@ -227,6 +227,15 @@ impl Kubo {
         }
     }
 
+    pub(super) async fn stored_pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
+        for mode in [PinMode::Recursive, PinMode::Direct] {
+            if self.pin_name(cid, mode, false).await?.is_some() {
+                return Ok(Some(mode));
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns the name of a pin of one mode, or `None` if there is no pin. The name is empty unless
     /// `with_name` is set. A request for all modes would also search for indirect pins, in every DAG.
     pub(super) async fn pin_name(

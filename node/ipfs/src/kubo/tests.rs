@@ -8,6 +8,7 @@ use std::{
 
 use futures::TryStreamExt;
 use ipfs_cluster_protocol::content::{self, Block};
+use ipfs_cluster_runtime::env::real;
 use ipfs_cluster_tests::stubs::http_server::{
     ReceivedRequest, ScriptedConnect, ScriptedServer, Step, addr, chunk, chunked_head, end, plain,
 };
@@ -111,6 +112,37 @@ async fn pin(kubo: &Kubo, request: NodePinRequest) -> (Result<(), IpfsError>, Ve
         .await;
     let reported = reported.lock().unwrap().clone();
     (result, reported)
+}
+
+#[tokio::test]
+async fn protection_against_late_request_ends_after_an_hour() {
+    let server = ScriptedServer::new(|got| match command(&got.target) {
+        "pin/rm" => plain(504, ""),
+        "pin/ls" => plain(200, &format!("{{\"Cid\":\"{ROOT}\"}}\n")),
+        _ => plain(200, "{}"),
+    });
+    let (dir, env) = (tempfile::tempdir().unwrap(), real::env());
+    let start = || kubo(&server).with_request_file(dir.path().join("requests"), &env);
+    let mut seen = 0;
+    let mut changes = || {
+        let targets = server.targets().split_off(seen);
+        seen += targets.len();
+        let commands = targets.iter().map(|target| command(target).to_owned());
+        Vec::from_iter(commands.filter(|c| ["files/mkdir", "files/rm"].contains(&c.as_str())))
+    };
+    assert!(start().await.unpin(cid(ROOT)).await.is_err());
+    let node = start().await;
+    for root in [OTHER, ROOT, ROOT] {
+        node.pin_mode(cid(root)).await.unwrap();
+        node.end_protections().await.unwrap();
+    }
+    assert_eq!(changes(), ["files/mkdir"]);
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(3600)).await;
+    tokio::time::resume();
+    node.end_protections().await.unwrap();
+    start().await.pin_mode(cid(ROOT)).await.unwrap();
+    assert_eq!(changes(), ["files/rm"]);
 }
 
 #[tokio::test]

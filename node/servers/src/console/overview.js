@@ -25,7 +25,7 @@ function repairText(repair) {
 function verdict({ pins: n, quorum, voters, voters_up: up, repair, problems }) {
   if (n?.lost) {
     return ['bad', `${count(n.lost, 'pin has', 'pins have')} lost all copies.`,
-      'No peer has this content any more. Add the originals again, or connect an IPFS node that has them.'];
+      'No peer has this content any more. Try a verification, add the originals again, or connect an IPFS node that has them.'];
   }
   const isCounting = problems.some((p) => p.code === 'status_unknown');
   if (!quorum) {

@@ -112,7 +112,10 @@ impl Cluster {
     /// Reports damage of the store from its discovery on. The status of its pins follows only after a check of all.
     pub(crate) fn report_damage(&self) {
         let (monitor, damaged_at) = (&self.0.monitor, self.ledger().damaged_at());
-        monitor.report(|report| report.damaged_at = damaged_at);
+        let is_unassigned = self.has_unassigned_damage();
+        monitor.report(|report| {
+            (report.damaged_at, report.has_unassigned_damage) = (damaged_at, is_unassigned);
+        });
         monitor.report_problem(ProblemCode::ContentLost, self.damage_problem());
     }
 
@@ -135,6 +138,10 @@ impl Cluster {
             None if self.0.ipfs.has_found_damage() => (
                 format!("{name} may have lost content, and checks its pins"),
                 format!("wait before you stop another peer, and check the disk of {name}"),
+            ),
+            None if self.has_unassigned_damage() => (
+                format!("{name} has not verified its pins since it found a bad block on Kubo"),
+                format!("run `ipfs-cluster-ctl verify --wait`, and check the disk of {name}"),
             ),
             None => return None,
         };

@@ -383,7 +383,7 @@ impl Detector<'_> {
         }
         if member.lost_pins > 0 {
             let pins = pin_count(member.lost_pins);
-            let message = format!("{name} lost content of {pins} and fetches it again");
+            let message = format!("{name} lost content of {pins} and tries to fetch it again");
             let hint = format!(
                 "check the disk of {name}, run `ipfs-cluster-ctl verify --wait` if this lasts, and list the pins: \
                  ipfs-cluster-ctl status --filter unexpectedly_unpinned"

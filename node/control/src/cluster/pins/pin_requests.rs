@@ -66,7 +66,7 @@ impl RequestProgress {
         status_view.discount_stores(pin, &mut info);
         let statuses = info.peer_map.values().map(|peer| peer.status);
         let status = RequestStatus::from_copies(statuses, minimum)?;
-        let errors = info.peer_map.values().filter(|peer| !peer.error.is_empty());
+        let errors = info.peer_map.values().filter(|peer| peer.has_failure());
         let errors = errors.map(|peer| format!("{}: {}", peer.peername, peer.error));
         let errors: Vec<String> = match status {
             RequestStatus::Pinned => Vec::new(),

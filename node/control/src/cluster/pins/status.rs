@@ -166,6 +166,8 @@ pub(crate) struct PeerColumn {
     pub(crate) ping_expired: bool,
     /// Reason why the copies in its status table do not count.
     pub(crate) uncounted: Option<StoreFault>,
+    /// Whether the peer knows of a bad block, but not yet of all of its pins.
+    pub(crate) has_unassigned_damage: bool,
 }
 
 /// Status of one pin on one peer.
@@ -185,6 +187,7 @@ impl StatusView {
                 .and_then(|ping| ping.ipfs_id),
             ping_expired: silent.contains(&member.peer),
             uncounted: monitor.uncounted_store(&member.peer),
+            has_unassigned_damage: monitor.report_of(&member.peer).has_unassigned_damage,
             name: member.name,
             peer: member.peer,
         });
@@ -290,6 +293,9 @@ impl StatusView {
         let short = |column: &PeerColumn| {
             let (status, attempt) = show(column);
             let error = match attempt {
+                _ if status == TrackerStatus::Pinned && column.has_unassigned_damage => {
+                    "the peer has found damage, and has yet to check all of its copies".into()
+                }
                 Some(attempt) if self.shows_error(status, attempt) => attempt.error.clone(),
                 Some(_) => String::new(),
                 None if status == TrackerStatus::ClusterError => {

@@ -40,11 +40,7 @@ pub(in crate::cluster) struct SeenPin {
 
 /// Removes the details from the errors of a shared pin.
 pub(in crate::cluster) fn hide_errors(info: &mut GlobalPinInfo) {
-    for peer in info
-        .peer_map
-        .values_mut()
-        .filter(|peer| !peer.error.is_empty())
-    {
+    for peer in info.peer_map.values_mut().filter(|peer| peer.has_failure()) {
         let is_quota = matches!(PinFailure::parse(&peer.error), PinFailure::AboveQuota(_));
         let error = if is_quota {
             ABOVE_QUOTA

@@ -181,7 +181,9 @@ impl Reconciler {
         if run.lost > 0 {
             tracing::warn!(pins = run.lost, "IPFS node lost content of pins");
         }
-        self.content_checks.checked_damage = Some(self.content_checks.handled_damage);
+        let reports = self.content_checks.handled_damage;
+        self.content_checks.checked_damage = Some(reports);
+        self.context.ledger.damage.set_checked(reports);
     }
 
     /// Tells the IPFS node when all pins are complete after a check.

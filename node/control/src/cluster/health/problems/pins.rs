@@ -7,7 +7,7 @@ use ipfs_cluster_protocol::{
 
 use super::{Detector, MemberSituation, pin_count};
 use crate::{
-    causes::{self, Finding, NAMED_PEERS_MAX},
+    causes::{self, CONNECT_PROVIDER, Finding, NAMED_PEERS_MAX, REPAIR_BLOCKS},
     monitor::StoreFault,
     status::replicas::ReplicaCounts,
 };
@@ -135,9 +135,11 @@ fn lost_pins(pins: u64, first: &[(String, Cid)], has_shard: bool) -> Finding {
     let mut hint = causes::restore_content(has_shard);
     if pins > named.len() as u64 {
         named.push("…".to_owned());
-        hint = "connect an IPFS node that has the content, restore a backup with content, or list the pins to add them again: \
-                ipfs-cluster-ctl pin ls --replicas unavailable"
-            .into();
+        hint = format!(
+            "{REPAIR_BLOCKS}, {CONNECT_PROVIDER}, restore a backup with content, or list the pins to add them again: \
+             ipfs-cluster-ctl pin ls --replicas unavailable"
+        )
+        .into();
     }
     let message = format!("{} lost all copies: {}", pins_have(pins), named.join(", "));
     Finding::new(message, hint)

@@ -422,7 +422,7 @@ fn disk_ipfs_and_clock_of_a_peer_are_checked() {
     assert_eq!(
         found,
         [
-            "warning content_lost: peer2 lost content of 2 pins and fetches it again (check the \
+            "warning content_lost: peer2 lost content of 2 pins and tries to fetch it again (check the \
              disk of peer2, run `ipfs-cluster-ctl verify --wait` if this lasts, and list the pins: \
              ipfs-cluster-ctl status --filter unexpectedly_unpinned)",
             "warning disk_full: peer3 has 48 GB of 4.0 TB free (free space, or move its pins \

@@ -148,6 +148,7 @@ impl World {
             ipfs_id: None,
             ping_expired: *silent,
             uncounted: None,
+            has_unassigned_damage: false,
         });
         let peers = shown.filter(|shown| !local || shown.peer == peer(1));
         StatusView {

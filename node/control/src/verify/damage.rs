@@ -1,0 +1,248 @@
+//! Decides what damage means for the other copies of this peer: new hashes, a pass over all pins, and a warning.
+//!
+//! A bad block is new only once, or its retries would prevent all releases.
+//!
+//! **Invariant:** a block that a walk has found whole is no known bad block. So no valid hash relies on a known one.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use hashlink::LinkedHashMap;
+use ipfs_cluster_protocol::{id::Cid, time::Timestamp};
+use ipfs_cluster_runtime::env::wall_clock;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use super::CopyLedger;
+use crate::cluster::Cluster;
+
+/// Maximum number of known bad blocks. A further one replaces the oldest, which then counts as new again.
+const BLOCKS_MAX: usize = 16_384;
+/// Fingerprint that stands for a block without a name.
+const UNNAMED_BLOCK: u64 = 0;
+
+/// Finding of this peer. A pass covers it if it starts at the time of the finding or later.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Damage {
+    /// A block is bad, and was not replaced at once.
+    Block(Cid, Timestamp),
+    /// Kubo lacks a block of some pin.
+    UnnamedBlock,
+    /// The embedded node has set a corrupt block aside. It reports whether that leaves a gap.
+    Discarded(Cid),
+    /// Copies are incomplete, and the tracker repairs them.
+    Copies,
+    /// A disk rarely damages only one block.
+    Symptom(Timestamp),
+}
+
+/// Damage of this peer that may concern any copy.
+#[derive(Debug, Default)]
+pub(crate) struct KnownDamage {
+    state: Mutex<State>,
+    /// Notified after damage that needs a pass.
+    pub(super) added: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Fingerprints of the bad blocks, each with its time until a pass has covered it.
+    blocks: LinkedHashMap<u64, Option<Timestamp>>,
+    /// Time of the latest finding that no pass has covered.
+    unverified: Option<Timestamp>,
+    /// Number of damage reports of the IPFS node that `unverified` includes.
+    reports: u64,
+    /// Number of these reports before the last complete check of the tracker.
+    checked_reports: u64,
+}
+
+/// Part of [`KnownDamage`] that survives a restart.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SavedDamage {
+    blocks: Vec<(u64, Option<Timestamp>)>,
+    unverified: Option<Timestamp>,
+}
+
+/// All CIDs of a block have the same one.
+fn fingerprint(cid: Cid) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(cid.0.hash().digest())
+}
+
+impl CopyLedger {
+    pub(super) fn add_damage(&self, damage: Damage) {
+        let mut state = self.damage.state.lock();
+        let (outdates_hashes, needs_pass) = match damage {
+            Damage::Block(cid, at) => {
+                let is_new = state.add_block(fingerprint(cid), Some(at));
+                (is_new, is_new.then_some(at))
+            }
+            Damage::UnnamedBlock => {
+                let now = Some(wall_clock());
+                state.blocks.insert(UNNAMED_BLOCK, now);
+                (true, now)
+            }
+            Damage::Discarded(cid) => (state.add_block(fingerprint(cid), None), None),
+            Damage::Copies => (true, None),
+            Damage::Symptom(at) => (false, Some(at)),
+        };
+        state.unverified = state.unverified.max(needs_pass);
+        // Another finder of the same block must not return before this.
+        if outdates_hashes {
+            self.forget_hashes();
+        }
+        if needs_pass.is_some() {
+            self.damage.added.notify_one();
+        }
+    }
+}
+
+impl State {
+    /// Returns whether the block is new.
+    fn add_block(&mut self, fingerprint: u64, at: Option<Timestamp>) -> bool {
+        if self.blocks.to_back(&fingerprint).is_some() {
+            return false;
+        }
+        self.blocks.insert(fingerprint, at);
+        if self.blocks.len() > BLOCKS_MAX {
+            self.blocks.pop_front();
+        }
+        true
+    }
+
+    fn update(&mut self, reports: u64) {
+        // Any running pass covers a report, or a failing disk would get no rest.
+        if std::mem::replace(&mut self.reports, reports) < reports {
+            self.unverified = self.unverified.max(Some(Timestamp(0)));
+        }
+        // A time in the future results from a wrong clock.
+        let now = Some(wall_clock());
+        if self.unverified > now {
+            self.unverified = now;
+            self.blocks.values_mut().for_each(|at| *at = now.min(*at));
+        }
+    }
+}
+
+impl KnownDamage {
+    pub(super) fn load(&self, saved: SavedDamage) {
+        let mut state = self.state.lock();
+        state.blocks.extend(saved.blocks);
+        state.unverified = state.unverified.max(saved.unverified);
+    }
+
+    pub(super) fn snapshot(&self) -> SavedDamage {
+        let state = self.state.lock();
+        SavedDamage {
+            blocks: Vec::from_iter(state.blocks.iter().map(|(block, at)| (*block, *at))),
+            unverified: state.unverified,
+        }
+    }
+
+    /// Lets the next damage of a block count as new.
+    pub(super) fn forget_block(&self, cid: Cid) {
+        let blocks = &mut self.state.lock().blocks;
+        if !blocks.is_empty() {
+            blocks.remove(&fingerprint(cid));
+        }
+    }
+
+    /// Like [`Self::forget_block`], if a pass has covered the damage.
+    pub(super) fn forget_verified_block(&self, cid: Cid) {
+        let blocks = &mut self.state.lock().blocks;
+        if blocks.get(&fingerprint(cid)) == Some(&None) {
+            blocks.remove(&fingerprint(cid));
+        }
+    }
+
+    /// Returns the earliest start of a pass that covers all damage, if any is left. The IPFS node has made this number of reports.
+    pub(super) fn unverified(&self, reports: u64) -> Option<Timestamp> {
+        let mut state = self.state.lock();
+        state.update(reports);
+        state.unverified
+    }
+
+    /// Records the end of a pass over all pins.
+    pub(super) fn set_verified(&self, started_at: Timestamp, reports: u64) {
+        let mut state = self.state.lock();
+        state.update(reports);
+        state.unverified.take_if(|at| *at <= started_at);
+        for at in state.blocks.values_mut() {
+            at.take_if(|at| *at <= started_at);
+        }
+    }
+
+    /// Records that the tracker has looked up the blocks of all pins, after this number of reports.
+    pub(crate) fn set_checked(&self, reports: u64) {
+        self.state.lock().checked_reports = reports;
+    }
+}
+
+impl Cluster {
+    /// Returns whether a copy with the status `pinned` may contain a block that is known to be bad.
+    pub(crate) fn has_unassigned_damage(&self) -> bool {
+        let ipfs = self.ipfs();
+        let (has_found, reports) = (ipfs.has_found_damage(), *ipfs.damage_reports().borrow());
+        let state = self.ledger().damage.state.lock();
+        match ipfs.stored_blocks().hashes_new_pins() {
+            true => has_found && state.checked_reports < reports,
+            false => state.blocks.values().any(Option::is_some),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use ipfs_cluster_protocol::{
+        content::{DAG_PB, RAW, hash::HashFunction},
+        id::{PinSeq, WideCid},
+    };
+
+    use super::*;
+
+    fn cid(codec: u64, n: usize) -> Cid {
+        let hash = HashFunction::SHA2_256.digest(&n.to_be_bytes());
+        Cid(WideCid::new_v1(codec, hash))
+    }
+
+    /// Returns whether a bad block outdates a hash.
+    fn is_new(ledger: &CopyLedger, n: usize) -> bool {
+        ledger.start_hashing(PinSeq(1));
+        ledger.set_hashed(PinSeq(1), Duration::ZERO);
+        ledger.add_damage(Damage::Block(cid(RAW, n), Timestamp(5)));
+        !ledger.is_hashed(PinSeq(1), None)
+    }
+
+    #[tokio::test]
+    async fn bad_block_is_new_again_after_it_was_whole() {
+        let ledger = CopyLedger::default();
+        assert_eq!([7, 8, 7].map(|n| is_new(&ledger, n)), [true, true, false]);
+        ledger.damage.forget_block(cid(DAG_PB, 8));
+        assert_eq!([7, 8].map(|n| is_new(&ledger, n)), [false, true]);
+    }
+
+    #[tokio::test]
+    async fn each_further_bad_block_is_new() {
+        let ledger = CopyLedger::default();
+        assert!((0..=BLOCKS_MAX).all(|n| is_new(&ledger, n)));
+        assert_eq!(ledger.damage.snapshot().blocks.len(), BLOCKS_MAX);
+        assert_eq!([1, 0].map(|n| is_new(&ledger, n)), [false, true]);
+    }
+
+    #[tokio::test]
+    async fn damage_needs_a_later_pass_also_after_a_restart() {
+        let (before, ledger) = (CopyLedger::default(), CopyLedger::default());
+        assert!(is_new(&before, 7));
+        ledger.damage.load(before.damage.snapshot());
+        ledger.damage.set_verified(Timestamp(4), 0);
+        assert_eq!(ledger.damage.snapshot(), before.damage.snapshot());
+        ledger.damage.set_verified(Timestamp(5), 1);
+        assert!(!is_new(&ledger, 7));
+        assert_eq!(ledger.damage.snapshot().blocks[0].1, None);
+        assert_eq!(ledger.damage.unverified(1), None);
+        assert_eq!(ledger.damage.unverified(2), Some(Timestamp(0)));
+        ledger.add_damage(Damage::Symptom(Timestamp(u64::MAX)));
+        assert!(ledger.damage.unverified(2) <= Some(wall_clock()));
+    }
+}
