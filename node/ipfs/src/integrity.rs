@@ -339,8 +339,10 @@ impl<'a> PinWalk<'a> {
     pub async fn run_with(&self, observe: &Observer<'_>) -> Result<PinReport, IpfsError> {
         let mut report = PinReport::default();
         match self.walk(&mut report, observe).await {
-            // A block that the node refuses must not hide the damage before it.
-            Err(IpfsError::Rejected(_)) if report.lost > 0 => Ok(report),
+            // An error must not hide the damage before it.
+            Err(IpfsError::Rejected(_) | IpfsError::Unreachable(_)) if report.lost > 0 => {
+                Ok(report)
+            }
             result => result.map(|()| report),
         }
     }

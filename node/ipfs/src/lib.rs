@@ -22,7 +22,7 @@ pub mod size;
 pub mod uploaded;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{Arc, LazyLock},
     time::Duration,
@@ -355,6 +355,21 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     #[doc(hidden)]
     fn block_events(&self) -> broadcast::Sender<integrity::BlockEvent> {
         broadcast::Sender::new(1)
+    }
+
+    /// Returns the CIDs whose pins a late request can remove.
+    #[doc(hidden)]
+    fn protected_cids(&self) -> Vec<Cid> {
+        Vec::new()
+    }
+
+    /// Adds and ends the protections of these CIDs. Returns the `wanted` ones without a pin, whose protections stay.
+    #[doc(hidden)]
+    async fn update_protections(
+        &self,
+        _wanted: &BTreeMap<Cid, PinMode>,
+    ) -> Result<Vec<Cid>, IpfsError> {
+        Ok(Vec::new())
     }
 
     /// Returns the data that the node keeps apart from its pins.

@@ -79,13 +79,13 @@ pub(crate) fn collect_after_late_request() {
             }
             kubo.run(&["repo", "gc"]);
             kubo.run(&["dag", "stat", "--offline", &cid]);
+            assert_eq!(kubo.client().mutable_root().await, Ok(None));
 
             assert_eq!(peer.ctl(&["recover", &cid]).0, 0);
             cluster.wait_for_status(0, &cid, "pinned", 1).await;
             assert_eq!(peer.ctl(&["pin", "rm", "--wait", &cid]).0, 0);
             assert!(kubo.run(&["repo", "gc"]).lines().count() >= 3);
-            assert_eq!(kubo.run(&["files", "ls", "/.ipfs-cluster-late"]), "");
-            assert_eq!(kubo.client().mutable_root().await, Ok(None));
+            assert_eq!(kubo.run(&["files", "ls", "/"]), "");
         }
     });
 }

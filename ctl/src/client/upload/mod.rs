@@ -90,7 +90,10 @@ pub enum UploadEvent {
     Retry(String),
     /// The next request can pin the root, which is unknown if the peer builds the DAG.
     #[doc(hidden)]
-    Pinning(Option<Cid>),
+    Pinning {
+        root: Option<Cid>,
+        is_incomplete: bool,
+    },
 }
 
 /// Trouble with one file.
@@ -351,7 +354,10 @@ impl Client {
                 job.entries.iter_mut().for_each(ExactEntry::fail_on_change);
             }
             let (bytes, query, mut results, mut root) = (job.bytes(), job.query(), 0, None);
-            events.send(UploadEvent::Pinning(None))?;
+            events.send(UploadEvent::Pinning {
+                root: None,
+                is_incomplete: false,
+            })?;
             let mut lines = self.add_with_query(job.entries, query).await?;
             while let Some(line) = lines.try_next().await? {
                 (root, results) = (line.cid.or(root), results + usize::from(line.cid.is_some()));
@@ -463,7 +469,10 @@ async fn run_pass(
         uses_base: import.known.is_some(),
         incomplete: import.is_incomplete,
     };
-    steps.events.send(UploadEvent::Pinning(Some(root)))?;
+    steps.events.send(UploadEvent::Pinning {
+        root: Some(root),
+        is_incomplete: end.incomplete,
+    })?;
     let result = steps.finish(end).await?;
     steps.events.send(UploadEvent::Added(AddedOutput {
         allocations: result.allocations,

@@ -202,7 +202,7 @@ impl CommandContext {
             }
         }
         version.is_incomplete = display.problems > 0;
-        let retention = version.retention;
+        let (retention, lacks_files) = (version.retention, version.is_incomplete);
         let mut job = UploadJob::new(
             tree.uploads,
             args.params(self.client.cid_profile().await?)?,
@@ -222,8 +222,8 @@ impl CommandContext {
             .unwrap_or_default();
         let mut show = |event| match event {
             // An incomplete version ends no other one.
-            UploadEvent::Pinning(_) if display.problems > 0 => Ok(()),
-            UploadEvent::Pinning(root) => expiry.announce(root, &display.bar),
+            UploadEvent::Pinning { is_incomplete, .. } if is_incomplete || lacks_files => Ok(()),
+            UploadEvent::Pinning { root, .. } => expiry.announce(root, &display.bar),
             event => display.show(&event),
         };
         let report = self

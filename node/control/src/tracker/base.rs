@@ -30,7 +30,7 @@ pub(crate) enum BaseState {
 }
 
 fn has_damage(ledger: &CopyLedger, ipfs: &dyn IpfsNode) -> bool {
-    ledger.has_damage() || ipfs.has_damage()
+    ledger.has_damage() || ipfs.has_damage() || ledger.has_unassigned_damage(ipfs)
 }
 
 impl Base<'_> {

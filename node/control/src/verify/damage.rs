@@ -7,6 +7,7 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use hashlink::LinkedHashMap;
+use ipfs_cluster_ipfs::IpfsNode;
 use ipfs_cluster_protocol::{id::Cid, time::Timestamp};
 use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
@@ -14,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::CopyLedger;
-use crate::cluster::Cluster;
 
 /// Maximum number of known bad blocks. A further one replaces the oldest, which then counts as new again.
 const BLOCKS_MAX: usize = 16_384;
@@ -26,6 +26,8 @@ const UNNAMED_BLOCK: u64 = 0;
 pub(super) enum Damage {
     /// A block is bad, and was not replaced at once.
     Block(Cid, Timestamp),
+    /// Like `Block`, in a copy that counted as whole. The block may therefore have been whole since the last pass.
+    BlockOfWholeCopy(Cid, Timestamp),
     /// Kubo lacks a block of some pin.
     UnnamedBlock,
     /// The embedded node has set a corrupt block aside. It reports whether that leaves a gap.
@@ -73,7 +75,17 @@ impl CopyLedger {
         let mut state = self.damage.state.lock();
         let (outdates_hashes, needs_pass) = match damage {
             Damage::Block(cid, at) => {
-                let is_new = state.add_block(fingerprint(cid), Some(at));
+                // With too many blocks, each pass would find the forgotten ones, and cause another one.
+                let at = Some(at).filter(|_| !state.is_full());
+                let is_new = state.add_block(fingerprint(cid), at);
+                (is_new, at.filter(|_| is_new))
+            }
+            Damage::BlockOfWholeCopy(cid, at) => {
+                let block = fingerprint(cid);
+                if state.blocks.get(&block) == Some(&None) {
+                    state.blocks.remove(&block);
+                }
+                let is_new = state.add_block(block, Some(at));
                 (is_new, is_new.then_some(at))
             }
             Damage::UnnamedBlock => {
@@ -94,9 +106,23 @@ impl CopyLedger {
             self.damage.added.notify_one();
         }
     }
+
+    /// Returns whether a copy with the status `pinned` may contain a block that is known to be bad.
+    pub(crate) fn has_unassigned_damage(&self, node: &dyn IpfsNode) -> bool {
+        let (has_found, reports) = (node.has_found_damage(), *node.damage_reports().borrow());
+        let state = self.damage.state.lock();
+        match node.stored_blocks().hashes_new_pins() {
+            true => has_found && state.checked_reports < reports,
+            false => state.is_full() || state.blocks.values().any(Option::is_some),
+        }
+    }
 }
 
 impl State {
+    fn is_full(&self) -> bool {
+        self.blocks.len() >= BLOCKS_MAX
+    }
+
     /// Returns whether the block is new.
     fn add_block(&mut self, fingerprint: u64, at: Option<Timestamp>) -> bool {
         if self.blocks.to_back(&fingerprint).is_some() {
@@ -146,12 +172,14 @@ impl KnownDamage {
         }
     }
 
-    /// Like [`Self::forget_block`], if a pass has covered the damage.
-    pub(super) fn forget_verified_block(&self, cid: Cid) {
-        let blocks = &mut self.state.lock().blocks;
-        if blocks.get(&fingerprint(cid)) == Some(&None) {
-            blocks.remove(&fingerprint(cid));
-        }
+    /// Records that Kubo has found the links of all pins.
+    pub(super) fn forget_unnamed_block(&self) {
+        self.state.lock().blocks.remove(&UNNAMED_BLOCK);
+    }
+
+    /// Records that no copy is damaged any more. The blocks that a pass has covered then belong to no pin.
+    pub(super) fn forget_verified_blocks(&self) {
+        self.state.lock().blocks.retain(|_, at| at.is_some());
     }
 
     /// Returns the earliest start of a pass that covers all damage, if any is left. The IPFS node has made this number of reports.
@@ -161,32 +189,19 @@ impl KnownDamage {
         state.unverified
     }
 
-    /// Records the end of a pass over all pins.
-    pub(super) fn set_verified(&self, started_at: Timestamp, reports: u64) {
+    /// Records the end of a pass over all pins. An unread copy may have any block, but another pass would not help.
+    pub(super) fn set_verified(&self, started_at: Timestamp, has_read_all: bool, reports: u64) {
         let mut state = self.state.lock();
         state.update(reports);
         state.unverified.take_if(|at| *at <= started_at);
         for at in state.blocks.values_mut() {
-            at.take_if(|at| *at <= started_at);
+            at.take_if(|at| has_read_all && *at <= started_at);
         }
     }
 
     /// Records that the tracker has looked up the blocks of all pins, after this number of reports.
     pub(crate) fn set_checked(&self, reports: u64) {
         self.state.lock().checked_reports = reports;
-    }
-}
-
-impl Cluster {
-    /// Returns whether a copy with the status `pinned` may contain a block that is known to be bad.
-    pub(crate) fn has_unassigned_damage(&self) -> bool {
-        let ipfs = self.ipfs();
-        let (has_found, reports) = (ipfs.has_found_damage(), *ipfs.damage_reports().borrow());
-        let state = self.ledger().damage.state.lock();
-        match ipfs.stored_blocks().hashes_new_pins() {
-            true => has_found && state.checked_reports < reports,
-            false => state.blocks.values().any(Option::is_some),
-        }
     }
 }
 
@@ -227,7 +242,9 @@ mod tests {
         let ledger = CopyLedger::default();
         assert!((0..=BLOCKS_MAX).all(|n| is_new(&ledger, n)));
         assert_eq!(ledger.damage.snapshot().blocks.len(), BLOCKS_MAX);
+        ledger.damage.set_verified(Timestamp(5), true, 0);
         assert_eq!([1, 0].map(|n| is_new(&ledger, n)), [false, true]);
+        assert_eq!(ledger.damage.unverified(0), None, "passes would never end");
     }
 
     #[tokio::test]
@@ -235,9 +252,11 @@ mod tests {
         let (before, ledger) = (CopyLedger::default(), CopyLedger::default());
         assert!(is_new(&before, 7));
         ledger.damage.load(before.damage.snapshot());
-        ledger.damage.set_verified(Timestamp(4), 0);
+        ledger.damage.set_verified(Timestamp(4), true, 0);
         assert_eq!(ledger.damage.snapshot(), before.damage.snapshot());
-        ledger.damage.set_verified(Timestamp(5), 1);
+        ledger.damage.set_verified(Timestamp(5), false, 0);
+        assert_eq!(ledger.damage.snapshot().blocks[0].1, Some(Timestamp(5)));
+        ledger.damage.set_verified(Timestamp(5), true, 1);
         assert!(!is_new(&ledger, 7));
         assert_eq!(ledger.damage.snapshot().blocks[0].1, None);
         assert_eq!(ledger.damage.unverified(1), None);

@@ -282,9 +282,13 @@ impl CopyLedger {
     /// Ends the damage of a copy that is whole, or that this peer no longer holds.
     pub(crate) fn remove_damaged(&self, seq: PinSeq) {
         let mut sets = self.sets.lock();
-        sets.damaged.remove(seq.0);
+        let was_last = sets.damaged.remove(seq.0) && sets.damaged.is_empty();
         sets.untracked.remove(seq.0);
         sets.lost_blocks.remove(&seq);
+        drop(sets);
+        if was_last {
+            self.damage.forget_verified_blocks();
+        }
     }
 
     /// Waits for damaged copies that no earlier call returned. Cancel-safe.
@@ -377,16 +381,15 @@ impl Hashing<'_> {
         if is_whole {
             return ledger.damage.forget_block(cid);
         }
-        if !self.is_known {
-            // The copy counted as whole, so its block may have been whole since the last pass.
-            ledger.damage.forget_verified_block(cid);
-        }
         // Only a later pass finds all pins of a block in Kubo. For the embedded node, the tracker does.
         let at = match self.node.stored_blocks().hashes_new_pins() {
             true => self.finding_time(),
             false => wall_clock(),
         };
-        ledger.add_damage(Damage::Block(cid, at));
+        ledger.add_damage(match self.is_known {
+            true => Damage::Block(cid, at),
+            false => Damage::BlockOfWholeCopy(cid, at),
+        });
     }
 
     fn finding_time(&self) -> Timestamp {

@@ -84,8 +84,10 @@ impl Cluster {
         let before = std::mem::replace(&mut *verifier.aborted_at.lock(), now);
         if is_aborted && before != now {
             self.ledger().add_damage(damage::Damage::UnnamedBlock);
-            self.report_damage();
+        } else if !is_aborted {
+            self.ledger().damage.forget_unnamed_block();
         }
+        self.report_damage();
     }
 }
 

@@ -336,7 +336,7 @@ impl Passes {
         }
         if is_over_all_pins {
             let damage = &cluster.ledger().damage;
-            damage.set_verified(started_at, damage_reports(cluster));
+            damage.set_verified(started_at, has_read_all, damage_reports(cluster));
         }
         cluster.report_damage();
         pass.set_state(VerifyState::Done, "");

@@ -26,7 +26,7 @@ use tracing::Instrument;
 
 use super::{
     Kubo,
-    rpc::{Command, RpcResponse, TAG_OPTION},
+    rpc::{Command, RpcResponse, TAG_OPTION, is_answered},
 };
 use crate::IpfsError;
 
@@ -114,8 +114,7 @@ impl RunningPin<'_> {
         let request = async move {
             let post = kubo.rpc.post(command, kubo.timeouts.pin);
             let response = kubo.send_recorded(cid, post).await;
-            let is_unknown = matches!(response, Err(IpfsError::Unreachable(_)));
-            has_arrived.store(!is_unknown, Ordering::Relaxed);
+            has_arrived.store(is_answered(&response), Ordering::Relaxed);
             response
         };
         match stays_open {

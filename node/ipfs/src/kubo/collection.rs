@@ -44,7 +44,7 @@ struct IpldLink {
 }
 
 /// Returns a directory that links to the roots of pins.
-fn directory_of(pins: &[(Cid, PinMode)]) -> Block {
+pub(super) fn directory_of(pins: &[(Cid, PinMode)]) -> Block {
     let links = pins.iter().enumerate().map(|(n, (cid, mode))| DagPbLink {
         cid: match mode {
             PinMode::Recursive => *cid,
@@ -173,7 +173,7 @@ impl Kubo {
         self.run_on_files(command).await
     }
 
-    pub(super) async fn has_entry(&self, path: &str) -> Result<bool, IpfsError> {
+    async fn has_entry(&self, path: &str) -> Result<bool, IpfsError> {
         let command = Command::new("files/stat").with_argument("arg", path);
         match self.run_on_files(command).await {
             Err(error @ IpfsError::Unreachable(_)) => Err(error),
@@ -181,7 +181,7 @@ impl Kubo {
         }
     }
 
-    pub(super) async fn run_on_files(&self, command: Command) -> Result<(), IpfsError> {
+    async fn run_on_files(&self, command: Command) -> Result<(), IpfsError> {
         let timeout = self.timeouts.request;
         let response = self.rpc.post(command, timeout).await?;
         response.bytes(JSON_BODY_BYTES_MAX, timeout).await.map(drop)

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{
     Kubo,
-    late::LATE_PATH,
+    late::LATE_PREFIX,
     pins::{PinLsResponse, mode_name, parse_pin_line},
     rpc::Command,
 };
@@ -108,26 +108,20 @@ impl Kubo {
 
     /// Returns the root of the mutable files (`ipfs files`), or `None` if there are no files.
     pub async fn mutable_root(&self) -> Result<Option<Cid>, IpfsError> {
-        let (root, has_late_entries) = self.files_of_users().await?;
-        match root.is_some() && has_late_entries {
-            true => Err(IpfsError::Rejected(format!(
-                "the mutable files have entries of the peer; stop it, and run `ipfs files rm -r {LATE_PATH}`"
-            ))),
-            false => Ok(root),
-        }
-    }
-
-    /// Returns the root unless it only has [`LATE_PATH`], and whether it has that.
-    async fn files_of_users(&self) -> Result<(Option<Cid>, bool), IpfsError> {
         let command = Command::new("files/stat").with_argument("arg", "/");
         let stat: FilesStatResponse = self.rpc.post_json(command, self.timeouts.request).await?;
         if stat.entries == 0 {
-            return Ok((None, false));
+            return Ok(None);
         }
         self.check_only_own_files().await?;
-        let has_late_entries = self.has_entry(LATE_PATH).await?;
-        let has_others = stat.entries > u64::from(has_late_entries);
-        Ok((has_others.then_some(stat.root), has_late_entries))
+        match self.count_late_entries().await? {
+            0 => Ok(Some(stat.root)),
+            count if count == stat.entries => Ok(None),
+            _ => Err(IpfsError::Rejected(format!(
+                "the mutable files have entries of the peer, whose names begin with {LATE_PREFIX}; let the peer run \
+                 for an hour, until it has removed them"
+            ))),
+        }
     }
 
     /// Returns the names of the keys for IPNS, without the key of the node itself.
@@ -149,10 +143,9 @@ impl Kubo {
 
     /// The key of the node itself counts only while the node publishes a name with it.
     pub(super) async fn files_and_keys(&self) -> Result<OwnData, IpfsError> {
-        self.end_protections().await?;
-        let (files, _) = {
+        let files = {
             let _turn = self.remove_leftover().await?;
-            self.files_of_users().await?
+            self.mutable_root().await?
         };
         let mut keys = self.keys().await?;
         if self.own_name().await?.is_none() {

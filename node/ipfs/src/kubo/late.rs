@@ -4,7 +4,8 @@
 //! the next comparison, a collection of Kubo would delete its blocks. An entry in the mutable files prevents that.
 //!
 //! **Invariant:** a file has the CID of each such request until its response. Without a response, the client reports a pin
-//! of this CID only if it has an entry, for [`DELAY_MAX`] after the end of the request and after each start.
+//! of this CID only after an attempt to add an entry, for [`DELAY_MAX`] after the end of the request and after each start.
+//! The entry of a wanted CID ends only while Kubo has its pin.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
@@ -12,13 +13,19 @@ use hashlink::LinkedHashMap;
 use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
 use ipfs_cluster_runtime::{env::Env, saved_file::SavedFile};
 use parking_lot::Mutex;
+use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::{Kubo, pins::mode_name, rpc::Command};
+use super::{
+    Kubo,
+    rpc::{Command, is_answered},
+};
 use crate::IpfsError;
 
-/// Directory with the entries `CID/MODE`.
-pub(super) const LATE_PATH: &str = "/.ipfs-cluster-late";
+/// Start of the names of the entries. The CID and a random number follow, so that a late removal hits no newer entry.
+pub(super) const LATE_PREFIX: &str = ".ipfs-cluster-late-";
+/// Maximum size of the list of the root directory, which suffices for a million names.
+const LIST_BYTES_MAX: usize = 128 << 20;
 /// Time in which a request may still arrive. TCP gives up after about 15 minutes.
 const DELAY_MAX: Duration = Duration::from_secs(3600);
 /// Maximum number of CIDs without a response. An outage adds one for each concurrent pin.
@@ -30,8 +37,8 @@ pub(super) struct LateRequests {
     state: Mutex<State>,
     /// Concurrent requests share a write.
     file: tokio::sync::Mutex<SavedFile<Vec<Cid>>>,
-    /// Held during a change of the entries.
-    turn: tokio::sync::Mutex<()>,
+    /// Whether Kubo may have entries. Held during their change.
+    may_have_entries: tokio::sync::Mutex<bool>,
 }
 
 #[derive(Debug, Default)]
@@ -47,12 +54,36 @@ struct Unanswered {
     since: Instant,
     /// Mode of the pin that the entry is known to protect.
     protects: Option<PinMode>,
+    /// Whether the log has a failure to add the entry.
+    has_failed: bool,
+}
+
+/// Response of `files/ls`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Listing {
+    entries: Option<Vec<Entry>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Entry {
+    name: String,
+}
+
+/// Returns the CID that an entry protects.
+fn cid_of(path: &str) -> Option<Cid> {
+    path.rsplit('-').nth(1)?.parse().ok()
 }
 
 impl State {
     fn add_unanswered(&mut self, cid: Cid) {
-        let (since, protects) = (Instant::now(), None);
-        self.unanswered.insert(cid, Unanswered { since, protects });
+        let request = Unanswered {
+            since: Instant::now(),
+            protects: None,
+            has_failed: false,
+        };
+        self.unanswered.insert(cid, request);
         if self.unanswered.len() > UNANSWERED_MAX {
             self.unanswered.pop_front();
         }
@@ -89,16 +120,13 @@ impl LateRequests {
         file.save(cids).await;
     }
 
-    fn set_protected(&self, cid: Cid, mode: Option<PinMode>) {
-        if let Some(request) = self.state.lock().unanswered.get_mut(&cid) {
-            request.protects = mode;
-        }
+    fn with_unanswered<T>(&self, cid: Cid, access: impl FnOnce(&mut Unanswered) -> T) -> Option<T> {
+        self.state.lock().unanswered.get_mut(&cid).map(access)
     }
 }
 
 impl Kubo {
     /// Protects the pins against late requests, also those of an earlier client with this file.
-    /// [`crate::IpfsNode::own_data`] ends the protections whose time is over.
     #[doc(hidden)]
     pub async fn with_request_file(self, path: PathBuf, env: &Env) -> Self {
         let (file, cids) = SavedFile::<Vec<Cid>>::open(path, "kubo-requests", env).await;
@@ -107,7 +135,7 @@ impl Kubo {
         let late = Some(Arc::new(LateRequests {
             state: state.into(),
             file: file.into(),
-            turn: ().into(),
+            may_have_entries: true.into(),
         }));
         Self { late, ..self }
     }
@@ -131,7 +159,7 @@ impl Kubo {
         requests.save().await;
         running.is_answered = false;
         let response = request.await;
-        running.is_answered = !matches!(response, Err(IpfsError::Unreachable(_)));
+        running.is_answered = is_answered(&response);
         drop(running);
         requests.save().await;
         response
@@ -143,48 +171,46 @@ impl Kubo {
         self.late.as_deref().filter(has_cid)
     }
 
-    /// Adds the entry of a pin if it needs one. Returns whether the pin was without it until now.
+    pub(super) fn unanswered_cids(&self) -> Vec<Cid> {
+        let cids = |late: &LateRequests| late.state.lock().unanswered.keys().copied().collect();
+        self.late.as_deref().map_or_else(Vec::new, cids)
+    }
+
+    /// Adds the entry of a pin if it needs one. Returns whether it has added one.
     async fn protect(&self, cid: Cid, mode: PinMode) -> Result<bool, IpfsError> {
         let Some(late) = self.late_requests(cid) else {
             return Ok(false);
         };
-        let _turn = late.turn.lock().await;
-        let request = late.state.lock().unanswered.get(&cid).copied();
-        if request.is_none_or(|request| request.protects == Some(mode)) {
+        let mut may_have_entries = late.may_have_entries.lock().await;
+        if late.with_unanswered(cid, |request| request.protects != Some(mode)) != Some(true) {
             return Ok(false);
         }
-        let parent = format!("{LATE_PATH}/{cid}");
-        let entry = format!("{parent}/{}", mode_name(mode));
+        *may_have_entries = true;
         let added = async {
-            let mkdir = Command::new("files/mkdir").with_argument("arg", &parent);
-            self.run_on_files(mkdir.with_argument("parents", true))
-                .await?;
-            match self.has_entry(&entry).await? {
-                true => Ok(()),
-                false => self.add_entry(&entry, &[(cid, mode)]).await,
-            }
+            let earlier = self.late_entries().await?;
+            let path = format!("/{LATE_PREFIX}{cid}-{:x}", rand::random::<u64>());
+            self.add_entry(&path, &[(cid, mode)]).await?;
+            late.with_unanswered(cid, |request| request.protects = Some(mode));
+            self.remove_entries(earlier, |other| other == cid).await
         };
         match added.await {
-            Err(error @ IpfsError::Unreachable(_)) => return Err(error),
+            Ok(()) => Ok(true),
+            Err(error @ IpfsError::Unreachable(_)) => Err(error),
             Err(error) => {
-                let hint =
-                    "permit the commands `ipfs files`, or stop the collections of Kubo for an hour";
-                tracing::warn!(%cid, %error, hint, "failed to protect pin against late request");
+                let fail =
+                    |request: &mut Unanswered| std::mem::replace(&mut request.has_failed, true);
+                if late.with_unanswered(cid, fail) == Some(false) {
+                    let hint = "permit the commands `ipfs files`, or stop the collections of Kubo for an hour";
+                    tracing::warn!(%cid, %error, hint, "failed to protect pin against late request");
+                }
+                Ok(false)
             }
-            Ok(()) => {}
         }
-        late.set_protected(cid, Some(mode));
-        Ok(true)
     }
 
-    /// Precedes a list of all pins.
+    /// Adds the missing entries of all pins.
     pub(super) async fn protect_all(&self) -> Result<(), IpfsError> {
-        let cids = self.late.as_ref().map(|late| {
-            let state = late.state.lock();
-            let requests = state.unanswered.iter();
-            Vec::from_iter(requests.filter_map(|(cid, r)| r.protects.is_none().then_some(*cid)))
-        });
-        for cid in cids.into_iter().flatten() {
+        for cid in self.unanswered_cids() {
             self.protected_pin_mode(cid).await?;
         }
         Ok(())
@@ -199,39 +225,86 @@ impl Kubo {
         }
     }
 
-    /// Removes the entry of a CID that is no longer wanted.
-    pub(super) async fn unprotect(&self, cid: Cid) -> Result<(), IpfsError> {
-        let Some(late) = self.late_requests(cid) else {
-            return Ok(());
-        };
-        let _turn = late.turn.lock().await;
-        late.set_protected(cid, None);
-        self.remove_entry(&format!("{LATE_PATH}/{cid}")).await
+    /// Removes the entry of an unpinned CID. After a failure, it ends with its time.
+    pub(super) async fn unprotect(&self, cid: Cid) {
+        if let Some(late) = self.late_requests(cid) {
+            let _turn = late.may_have_entries.lock().await;
+            late.with_unanswered(cid, |request| request.protects = None);
+            if let Ok(entries) = self.late_entries().await {
+                let _ = self.remove_entries(entries, |other| other == cid).await;
+            }
+        }
     }
 
-    /// Removes the entries of the requests that can no longer arrive.
-    pub(super) async fn end_protections(&self) -> Result<(), IpfsError> {
+    /// Implements [`crate::IpfsNode::update_protections`].
+    pub(super) async fn update_entries(
+        &self,
+        wanted: &BTreeMap<Cid, PinMode>,
+    ) -> Result<Vec<Cid>, IpfsError> {
         let Some(late) = &self.late else {
-            return Ok(());
+            return Ok(Vec::new());
         };
-        let _turn = late.turn.lock().await;
-        let mut ended = Vec::new();
-        let is_empty = {
-            let unanswered = &mut late.state.lock().unanswered;
-            unanswered.retain(|cid, request| {
-                let has_ended = request.since.elapsed() >= DELAY_MAX;
-                ended.extend(has_ended.then(|| format!("{LATE_PATH}/{cid}")));
-                !has_ended
-            });
-            unanswered.is_empty()
-        };
-        late.save().await;
-        if is_empty {
-            // This includes the entries of failed removals and of a lost file.
-            ended = vec![LATE_PATH.to_owned()];
+        let mut lost = Vec::new();
+        for cid in self.unanswered_cids() {
+            // A request that arrives after the query is then too late.
+            let is_over = |request: &Unanswered| request.since.elapsed() >= DELAY_MAX;
+            let was_over = late.with_unanswered(cid, |request| is_over(request)) == Some(true);
+            let mode = self.protected_pin_mode(cid).await?;
+            let is_pinned = |wanted: &PinMode| mode.is_some_and(|mode| mode.covers(*wanted));
+            if !wanted.get(&cid).is_none_or(is_pinned) {
+                lost.push(cid);
+            } else if was_over {
+                let unanswered = &mut late.state.lock().unanswered;
+                if unanswered.get(&cid).is_some_and(is_over) {
+                    unanswered.remove(&cid);
+                }
+            }
         }
-        for path in ended {
-            self.remove_entry(&path).await?;
+        late.save().await;
+        let mut may_have_entries = late.may_have_entries.lock().await;
+        if *may_have_entries {
+            let entries = match self.late_entries().await {
+                // Such a node has refused the entries, too.
+                Err(IpfsError::Rejected(_)) => Vec::new(),
+                entries => entries?,
+            };
+            let is_done = entries.is_empty() && self.unanswered_cids().is_empty();
+            let has_ended = |cid| self.late_requests(cid).is_none();
+            // The next call repeats a failed removal.
+            let _ = self.remove_entries(entries, has_ended).await;
+            *may_have_entries = !is_done;
+        }
+        Ok(lost)
+    }
+
+    /// Returns the paths of the entries.
+    pub(super) async fn late_entries(&self) -> Result<Vec<String>, IpfsError> {
+        let (command, timeout) = (Command::new("files/ls"), self.timeouts.request);
+        let response = self.rpc.post(command.with_argument("arg", "/"), timeout);
+        let list = response.await?.bytes(LIST_BYTES_MAX, timeout).await?;
+        let list: Listing = serde_json::from_slice(&list).map_err(IpfsError::rejected)?;
+        let names = list.entries.into_iter().flatten().map(|entry| entry.name);
+        let names = names.filter(|name| name.starts_with(LATE_PREFIX));
+        Ok(names.map(|name| format!("/{name}")).collect())
+    }
+
+    /// Returns the number of the entries. Lists no directory if this client knows that there are none.
+    pub(super) async fn count_late_entries(&self) -> Result<u64, IpfsError> {
+        match &self.late {
+            Some(late) if !*late.may_have_entries.lock().await => Ok(0),
+            _ => Ok(self.late_entries().await?.len() as u64),
+        }
+    }
+
+    async fn remove_entries(
+        &self,
+        paths: Vec<String>,
+        is_selected: impl Fn(Cid) -> bool,
+    ) -> Result<(), IpfsError> {
+        for path in paths {
+            if cid_of(&path).is_some_and(&is_selected) {
+                self.remove_entry(&path).await?;
+            }
         }
         Ok(())
     }

@@ -19,6 +19,7 @@ mod tests;
 mod write_check;
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
@@ -277,11 +278,22 @@ impl IpfsNode for Kubo {
 
     async fn unpin(&self, cid: Cid) -> Result<(), IpfsError> {
         self.wait_for_abandoned(cid).await?;
-        self.unprotect(cid).await?;
         let command = Command::new("pin/rm").with_argument("arg", cid);
         let request = self.rpc.post_json(command, self.timeouts.unpin);
         let _: de::IgnoredAny = self.send_recorded(cid, request).await?;
+        self.unprotect(cid).await;
         Ok(())
+    }
+
+    fn protected_cids(&self) -> Vec<Cid> {
+        self.unanswered_cids()
+    }
+
+    async fn update_protections(
+        &self,
+        wanted: &BTreeMap<Cid, PinMode>,
+    ) -> Result<Vec<Cid>, IpfsError> {
+        self.update_entries(wanted).await
     }
 
     fn must_fetch(&self, _: &Cid) -> bool {

@@ -202,10 +202,17 @@ impl RpcClient {
     }
 }
 
+/// Returns whether a request has reached the node, according to its result.
+pub(super) fn is_answered<T>(result: &Result<T, IpfsError>) -> bool {
+    !matches!(result, Err(IpfsError::Unreachable(_)))
+}
+
 /// Converts an error response.
 fn error_status(path: &str, status: StatusCode, body: &[u8]) -> IpfsError {
     let code = status.as_u16();
-    let text = match serde_json::from_slice::<ErrorBody>(body) {
+    let error = serde_json::from_slice::<ErrorBody>(body);
+    let is_from_node = error.is_ok();
+    let text = match error {
         Ok(ErrorBody { message }) if is_not_pinned(&message) => return IpfsError::NotPinned,
         Ok(ErrorBody { message }) => {
             let text = format!("IPFS error ({path}). Code: {code}. Message: {message}");
@@ -220,10 +227,10 @@ fn error_status(path: &str, status: StatusCode, body: &[u8]) -> IpfsError {
             format!("IPFS request failed (is it running?) ({path}). Code {code}: {body}")
         }
     };
-    match status {
-        StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
-            IpfsError::Unreachable(text)
-        }
+    match code {
+        // A proxy has got no response.
+        408 | 502.. => IpfsError::Unreachable(text),
+        500 if !is_from_node => IpfsError::Unreachable(text),
         _ => IpfsError::Rejected(text),
     }
 }

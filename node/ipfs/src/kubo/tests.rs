@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
 };
 
 use futures::TryStreamExt;
@@ -13,8 +13,12 @@ use ipfs_cluster_tests::stubs::http_server::{
     ReceivedRequest, ScriptedConnect, ScriptedServer, Step, addr, chunk, chunked_head, end, plain,
 };
 use serde::Deserialize;
+use serde_json::json;
 
-use super::{abandoned::GRACE, pins::version_supports_pin_names, rpc::TAG_OPTION, *};
+use super::{
+    abandoned::GRACE, collection::directory_of, pins::version_supports_pin_names, rpc::TAG_OPTION,
+    *,
+};
 use crate::{SharedIpfs, connect_origins};
 
 #[derive(Deserialize, Clone)]
@@ -115,34 +119,50 @@ async fn pin(kubo: &Kubo, request: NodePinRequest) -> (Result<(), IpfsError>, Ve
 }
 
 #[tokio::test]
-async fn protection_against_late_request_ends_after_an_hour() {
-    let server = ScriptedServer::new(|got| match command(&got.target) {
-        "pin/rm" => plain(504, ""),
-        "pin/ls" => plain(200, &format!("{{\"Cid\":\"{ROOT}\"}}\n")),
-        _ => plain(200, "{}"),
+async fn protection_against_late_request_ends_after_an_hour_with_a_pin() {
+    let [is_pinned, accepts] = [true, false].map(|value| Arc::new(AtomicBool::new(value)));
+    let entries = Arc::new(Mutex::new(Vec::<String>::new()));
+    let node_state = (is_pinned.clone(), accepts.clone(), entries.clone());
+    let server = ScriptedServer::new(move |got| {
+        let (is_pinned, accepts, entries) = &node_state;
+        let mut entries = entries.lock().unwrap();
+        let name = got.target.split_once("arg=%2F.").map(|(_, rest)| rest);
+        let name = name.map(|rest| format!(".{}", rest.split('&').next().unwrap()));
+        let body = match command(&got.target) {
+            "pin/rm" => return plain(524, ""),
+            "pin/ls" if is_pinned.load(Relaxed) => json!({"Cid": ROOT}),
+            "block/put" => {
+                json!({"Key": directory_of(&[(cid(ROOT), PinMode::Recursive)]).cid.to_string()})
+            }
+            "files/ls" if !accepts.load(Relaxed) => return plain(403, ""),
+            "files/ls" => {
+                json!({"Entries": Vec::from_iter(entries.iter().map(|name| json!({"Name": name})))})
+            }
+            "files/cp" => json!(entries.extend(name)),
+            "files/rm" => json!(entries.retain(|other| Some(other) != name.as_ref())),
+            _ => json!({}),
+        };
+        plain(200, &format!("{body}\n"))
     });
     let (dir, env) = (tempfile::tempdir().unwrap(), real::env());
     let start = || kubo(&server).with_request_file(dir.path().join("requests"), &env);
-    let mut seen = 0;
-    let mut changes = || {
-        let targets = server.targets().split_off(seen);
-        seen += targets.len();
-        let commands = targets.iter().map(|target| command(target).to_owned());
-        Vec::from_iter(commands.filter(|c| ["files/mkdir", "files/rm"].contains(&c.as_str())))
-    };
     assert!(start().await.unpin(cid(ROOT)).await.is_err());
-    let node = start().await;
-    for root in [OTHER, ROOT, ROOT] {
-        node.pin_mode(cid(root)).await.unwrap();
-        node.end_protections().await.unwrap();
-    }
-    assert_eq!(changes(), ["files/mkdir"]);
+    let (node, wanted) = (start().await, [(cid(ROOT), PinMode::Recursive)].into());
+    assert_eq!(node.pin_mode(cid(ROOT)).await, Ok(Some(PinMode::Recursive)));
+    accepts.store(true, Relaxed);
+    let update = async || {
+        let lost = node.update_protections(&wanted).await.unwrap();
+        (lost, entries.lock().unwrap().len())
+    };
+    assert_eq!([update().await, update().await], [(vec![], 1), (vec![], 1)]);
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(3600)).await;
     tokio::time::resume();
-    node.end_protections().await.unwrap();
-    start().await.pin_mode(cid(ROOT)).await.unwrap();
-    assert_eq!(changes(), ["files/rm"]);
+    is_pinned.store(false, Relaxed);
+    assert_eq!(update().await, (vec![cid(ROOT)], 1));
+    is_pinned.store(true, Relaxed);
+    assert_eq!(update().await, (vec![], 0));
+    assert_eq!(start().await.protected_cids(), []);
 }
 
 #[tokio::test]

@@ -17,7 +17,11 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{cluster::Cluster, config::Config, monitor::OwnProblem};
+use crate::{
+    cluster::{Cluster, ClusterError},
+    config::Config,
+    monitor::OwnProblem,
+};
 
 /// Minimum time without a response after which a store hangs.
 const HUNG_AFTER_MIN: Duration = Duration::from_secs(20);
@@ -31,6 +35,8 @@ const LOADING_STALLED_AFTER: Duration = Duration::from_secs(1800);
 const LOADING_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time until a peer tells the others of damage.
 const DAMAGE_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between two checks of the pins that a late request can remove.
+const LATE_INTERVAL: Duration = Duration::from_secs(15);
 /// Interval between two checks of the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -64,6 +70,7 @@ impl Cluster {
                 self.report_loading(),
                 self.follow_damage(),
                 self.follow_store(),
+                Box::pin(self.follow_late_requests()),
                 self.check_reads(interval),
                 self.check_writes(interval),
                 self.check_progress(),
@@ -112,7 +119,7 @@ impl Cluster {
     /// Reports damage of the store from its discovery on. The status of its pins follows only after a check of all.
     pub(crate) fn report_damage(&self) {
         let (monitor, damaged_at) = (&self.0.monitor, self.ledger().damaged_at());
-        let is_unassigned = self.has_unassigned_damage();
+        let is_unassigned = self.ledger().has_unassigned_damage(&*self.0.ipfs);
         monitor.report(|report| {
             (report.damaged_at, report.has_unassigned_damage) = (damaged_at, is_unassigned);
         });
@@ -139,9 +146,11 @@ impl Cluster {
                 format!("{name} may have lost content, and checks its pins"),
                 format!("wait before you stop another peer, and check the disk of {name}"),
             ),
-            None if self.has_unassigned_damage() => (
+            None if self.ledger().has_unassigned_damage(&*self.0.ipfs) => (
                 format!("{name} has not verified its pins since it found a bad block on Kubo"),
-                format!("run `ipfs-cluster-ctl verify --wait`, and check the disk of {name}"),
+                format!(
+                    "check the disk of {name}, and run `ipfs-cluster-ctl verify --wait`, which must leave no copy unread"
+                ),
             ),
             None => return None,
         };
@@ -160,6 +169,40 @@ impl Cluster {
                 self.0.tracker.compare().await;
             }
         }
+    }
+
+    /// Restores the pins that a late request has removed, and ends their protections in time.
+    async fn follow_late_requests(&self) {
+        loop {
+            sleep(LATE_INTERVAL).await;
+            if let Err(error) = self.update_protections().await {
+                tracing::debug!(%error, "failed to update protections of pins");
+            }
+        }
+    }
+
+    async fn update_protections(&self) -> Result<(), ClusterError> {
+        let cids = self.0.ipfs.protected_cids();
+        let pins = match cids.is_empty() {
+            true => Vec::new(),
+            false => {
+                self.read_state(move |state| query::pins_by_cid(state, &cids))
+                    .await?
+            }
+        };
+        let held = || {
+            pins.iter()
+                .flatten()
+                .filter(|pin| pin.is_held_by(&self.0.local_peer))
+        };
+        let wanted = held().map(|pin| (pin.spec.cid, pin.spec.mode)).collect();
+        let lost = self.0.ipfs.update_protections(&wanted).await?;
+        for pin in held().filter(|pin| lost.contains(&pin.spec.cid)) {
+            if self.own_phase(pin.seq) == Some(PinPhase::Pinned) {
+                self.0.tracker.recover(pin.spec.cid).await;
+            }
+        }
+        Ok(())
     }
 
     /// Looks up one pin in each interval. This finds a node that hangs or is empty, but keeps its ID.

@@ -89,19 +89,17 @@ impl Detector<'_> {
                 Severity::Info,
                 format!("{} cannot be fetched", pin_count(failing)),
             ),
-            (0, pins) => {
-                let text = format!(
-                    "{} too few copies, and a peer fails to fetch the content",
-                    pins_have(pins)
-                );
-                (Severity::Warning, text)
-            }
-            (pins, _) => {
-                let text = format!(
-                    "{} no copy, and no peer can fetch the content",
-                    pins_have(pins)
-                );
-                (Severity::Warning, text)
+            (unfetchable, stuck) => {
+                let states = [
+                    (unfetchable, "no copy, and no peer can fetch the content"),
+                    (
+                        stuck,
+                        "too few copies, and a peer fails to fetch the content",
+                    ),
+                ];
+                let states = states.into_iter().filter(|(pins, _)| *pins > 0);
+                let states = states.map(|(pins, state)| format!("{} {state}", pins_have(pins)));
+                (Severity::Warning, Vec::from_iter(states).join("; "))
             }
         };
         let error = self.situation.pin_error.as_ref();

@@ -267,6 +267,17 @@ fn failing_copy_below_the_minimum_is_a_warning() {
 }
 
 #[test]
+fn pin_without_copy_hides_none_below_the_minimum() {
+    let found = problems(|s| {
+        let mut counts = ReplicaCounts::default();
+        (counts.classes.failing, counts.unfetchable, counts.stuck) = (3, 1, 2);
+        s.counts = Some(Arc::new(counts));
+    });
+    let text = "1 pin has no copy, and no peer can fetch the content; 2 pins have too few copies";
+    assert!(found[0].contains(text), "{found:?}");
+}
+
+#[test]
 fn full_peer_without_destination_names_only_its_limit() {
     let found = problems(|s| {
         s.members.truncate(1);
