@@ -278,7 +278,7 @@ pub struct PinInfoShort {
     /// Time of the latest status change. For completed pins, the time of the request.
     #[serde(default)]
     pub timestamp: Time,
-    /// Latest error. Empty on success, unless the peer has found damage that may concern a pinned copy.
+    /// Latest error. With the status `pinned`, it is empty or a doubt about the copy.
     #[serde(default)]
     pub error: String,
     /// Number of attempts.

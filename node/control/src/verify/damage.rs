@@ -4,8 +4,6 @@
 //!
 //! **Invariant:** a block that a walk has found whole is no known bad block. So no valid hash relies on a known one.
 
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-
 use hashlink::LinkedHashMap;
 use ipfs_cluster_ipfs::IpfsNode;
 use ipfs_cluster_protocol::{id::Cid, time::Timestamp};
@@ -65,9 +63,14 @@ pub(super) struct SavedDamage {
     unverified: Option<Timestamp>,
 }
 
-/// All CIDs of a block have the same one.
+/// All CIDs of a block have the same one, in each release.
 fn fingerprint(cid: Cid) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::new().hash_one(cid.0.hash().digest())
+    let mix = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    cid.0
+        .hash()
+        .digest()
+        .iter()
+        .fold(0xcbf2_9ce4_8422_2325, mix)
 }
 
 impl CopyLedger {
@@ -177,9 +180,12 @@ impl KnownDamage {
         self.state.lock().blocks.remove(&UNNAMED_BLOCK);
     }
 
-    /// Records that no copy is damaged any more. The blocks that a pass has covered then belong to no pin.
-    pub(super) fn forget_verified_blocks(&self) {
-        self.state.lock().blocks.retain(|_, at| at.is_some());
+    /// Frees a full list while no copy is damaged. The blocks that a pass has covered then belong to no pin.
+    pub(super) fn make_room(&self) {
+        let mut state = self.state.lock();
+        if state.is_full() {
+            state.blocks.retain(|_, at| at.is_some());
+        }
     }
 
     /// Returns the earliest start of a pass that covers all damage, if any is left. The IPFS node has made this number of reports.
@@ -245,6 +251,8 @@ mod tests {
         ledger.damage.set_verified(Timestamp(5), true, 0);
         assert_eq!([1, 0].map(|n| is_new(&ledger, n)), [false, true]);
         assert_eq!(ledger.damage.unverified(0), None, "passes would never end");
+        ledger.damage.make_room();
+        assert_eq!(ledger.damage.snapshot().blocks, []);
     }
 
     #[tokio::test]

@@ -282,13 +282,9 @@ impl CopyLedger {
     /// Ends the damage of a copy that is whole, or that this peer no longer holds.
     pub(crate) fn remove_damaged(&self, seq: PinSeq) {
         let mut sets = self.sets.lock();
-        let was_last = sets.damaged.remove(seq.0) && sets.damaged.is_empty();
+        sets.damaged.remove(seq.0);
         sets.untracked.remove(seq.0);
         sets.lost_blocks.remove(&seq);
-        drop(sets);
-        if was_last {
-            self.damage.forget_verified_blocks();
-        }
     }
 
     /// Waits for damaged copies that no earlier call returned. Cancel-safe.

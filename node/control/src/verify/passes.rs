@@ -404,6 +404,9 @@ pub(super) async fn run(
             }
             passes.update_last_verified();
             passes.report_repairs(cluster);
+            if cluster.ledger().damaged(1).is_empty() {
+                cluster.ledger().damage.make_room();
+            }
             cluster.report_damage();
             let (saved_suspects, additions) = suspects.snapshot();
             let saved = passes.with(|state| Saved {

@@ -5,26 +5,14 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use ipfs_cluster_protocol::{
-    content::{
-        Block, DAG_PB, RAW,
-        dag_pb::{DagPbLink, DagPbNode},
-        hash::HashFunction,
-        unixfs::{UnixFs, UnixFsType},
-    },
-    id::{Cid, WideCid},
-    limits::JSON_BODY_BYTES_MAX,
-    pin::PinMode,
-};
+use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
 use serde::Deserialize;
 use tokio::{sync::OwnedMutexGuard, time::Instant};
 
-use super::{Kubo, rpc::Command};
+use super::{Kubo, files::SPARED_PATH, rpc::Command};
 use crate::{GcEvent, IpfsError, IpfsStream};
 
-const SPARED_PATH: &str = "/.ipfs-cluster-gc";
 /// Start of the error with which Kubo ends a collection before it removes anything.
 const ABORTED: &str = "garbage collection aborted";
 
@@ -43,27 +31,11 @@ struct IpldLink {
     cid: Cid,
 }
 
-/// Returns a directory that links to the roots of pins.
-pub(super) fn directory_of(pins: &[(Cid, PinMode)]) -> Block {
-    let links = pins.iter().enumerate().map(|(n, (cid, mode))| DagPbLink {
-        cid: match mode {
-            PinMode::Recursive => *cid,
-            // A raw block has no links.
-            PinMode::Direct => Cid(WideCid::new_v1(RAW, *cid.0.hash())),
-        },
-        name: format!("{n:05}").into(),
-        dag_size: 0,
-    });
-    let node = DagPbNode {
-        links: links.collect(),
-        data: Some(UnixFs::new(UnixFsType::Directory).encode()),
-    };
-    let data = Bytes::from(node.encode());
-    let cid = Cid(WideCid::new_v1(
-        DAG_PB,
-        HashFunction::SHA2_256.digest(&data),
-    ));
-    Block { cid, data }
+/// Returns whether Kubo has ended a collection because it cannot follow the links of a pin.
+#[doc(hidden)]
+#[must_use]
+pub fn is_aborted_collection(error: &IpfsError) -> bool {
+    matches!(error, IpfsError::Rejected(text) if text.starts_with(ABORTED))
 }
 
 impl Kubo {
@@ -134,56 +106,5 @@ impl Kubo {
         }
         *lacks_spared = true;
         Ok(lacks_spared)
-    }
-
-    /// Fails if the mutable files have the entry, which a collection of another process may need.
-    pub(super) async fn check_only_own_files(&self) -> Result<(), IpfsError> {
-        match self.has_entry(SPARED_PATH).await? {
-            true => Err(IpfsError::Rejected(format!(
-                "the mutable files have the entry of an `ipfs gc`; wait for the end of that collection, or after an \
-                 interruption run `ipfs files rm -r {SPARED_PATH}`"
-            ))),
-            false => Ok(()),
-        }
-    }
-
-    /// Adds an entry to the mutable files, which keeps the stored blocks of these pins.
-    pub(super) async fn add_entry(
-        &self,
-        path: &str,
-        pins: &[(Cid, PinMode)],
-    ) -> Result<(), IpfsError> {
-        let directory = directory_of(pins);
-        let copy = Command::new("files/cp")
-            .with_argument("arg", format!("/ipfs/{}", directory.cid))
-            .with_argument("arg", path)
-            .with_argument("offline", true);
-        self.send_blocks(&[directory]).await?;
-        self.run_on_files(copy).await
-    }
-
-    pub(super) async fn remove_entry(&self, path: &str) -> Result<(), IpfsError> {
-        if !self.has_entry(path).await? {
-            return Ok(());
-        }
-        let command = Command::new("files/rm")
-            .with_argument("arg", path)
-            .with_argument("recursive", true)
-            .with_argument("force", true);
-        self.run_on_files(command).await
-    }
-
-    async fn has_entry(&self, path: &str) -> Result<bool, IpfsError> {
-        let command = Command::new("files/stat").with_argument("arg", path);
-        match self.run_on_files(command).await {
-            Err(error @ IpfsError::Unreachable(_)) => Err(error),
-            found => Ok(found.is_ok()),
-        }
-    }
-
-    async fn run_on_files(&self, command: Command) -> Result<(), IpfsError> {
-        let timeout = self.timeouts.request;
-        let response = self.rpc.post(command, timeout).await?;
-        response.bytes(JSON_BODY_BYTES_MAX, timeout).await.map(drop)
     }
 }

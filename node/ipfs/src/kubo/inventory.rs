@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use super::{
     Kubo,
-    late::LATE_PREFIX,
     pins::{PinLsResponse, mode_name, parse_pin_line},
     rpc::Command,
 };
@@ -49,15 +48,6 @@ impl NetworkUse {
                 && config["Provider"]["Enabled"] != false,
         }
     }
-}
-
-#[derive(Deserialize)]
-struct FilesStatResponse {
-    #[serde(rename = "Hash")]
-    root: Cid,
-    /// Number of links of the root.
-    #[serde(rename = "Blocks")]
-    entries: u64,
 }
 
 #[derive(Deserialize)]
@@ -106,24 +96,6 @@ impl Kubo {
             .await
     }
 
-    /// Returns the root of the mutable files (`ipfs files`), or `None` if there are no files.
-    pub async fn mutable_root(&self) -> Result<Option<Cid>, IpfsError> {
-        let command = Command::new("files/stat").with_argument("arg", "/");
-        let stat: FilesStatResponse = self.rpc.post_json(command, self.timeouts.request).await?;
-        if stat.entries == 0 {
-            return Ok(None);
-        }
-        self.check_only_own_files().await?;
-        match self.count_late_entries().await? {
-            0 => Ok(Some(stat.root)),
-            count if count == stat.entries => Ok(None),
-            _ => Err(IpfsError::Rejected(format!(
-                "the mutable files have entries of the peer, whose names begin with {LATE_PREFIX}; let the peer run \
-                 for an hour, until it has removed them"
-            ))),
-        }
-    }
-
     /// Returns the names of the keys for IPNS, without the key of the node itself.
     pub async fn key_names(&self) -> Result<Vec<String>, IpfsError> {
         let names = self.keys().await?.into_iter().map(|(name, _)| name);
@@ -145,7 +117,7 @@ impl Kubo {
     pub(super) async fn files_and_keys(&self) -> Result<OwnData, IpfsError> {
         let files = {
             let _turn = self.remove_leftover().await?;
-            self.mutable_root().await?
+            self.read_root_of_files().await?.0
         };
         let mut keys = self.keys().await?;
         if self.own_name().await?.is_none() {

@@ -7,25 +7,22 @@
 //! of this CID only after an attempt to add an entry, for [`DELAY_MAX`] after the end of the request and after each start.
 //! The entry of a wanted CID ends only while Kubo has its pin.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use hashlink::LinkedHashMap;
 use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
 use ipfs_cluster_runtime::{env::Env, saved_file::SavedFile};
 use parking_lot::Mutex;
-use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::{
-    Kubo,
-    rpc::{Command, is_answered},
-};
+use super::{Kubo, files::LATE_PREFIX, rpc::is_answered};
 use crate::IpfsError;
 
-/// Start of the names of the entries. The CID and a random number follow, so that a late removal hits no newer entry.
-pub(super) const LATE_PREFIX: &str = ".ipfs-cluster-late-";
-/// Maximum size of the list of the root directory, which suffices for a million names.
-const LIST_BYTES_MAX: usize = 128 << 20;
 /// Time in which a request may still arrive. TCP gives up after about 15 minutes.
 const DELAY_MAX: Duration = Duration::from_secs(3600);
 /// Maximum number of CIDs without a response. An outage adds one for each concurrent pin.
@@ -58,22 +55,10 @@ struct Unanswered {
     has_failed: bool,
 }
 
-/// Response of `files/ls`.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Listing {
-    entries: Option<Vec<Entry>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Entry {
-    name: String,
-}
-
-/// Returns the CID that an entry protects.
+/// Returns the CID that an entry protects. A random number follows it, so that a late removal hits no newer entry.
 fn cid_of(path: &str) -> Option<Cid> {
-    path.rsplit('-').nth(1)?.parse().ok()
+    let (cid, _) = path.strip_prefix(LATE_PREFIX)?.split_once('-')?;
+    cid.parse().ok()
 }
 
 impl State {
@@ -188,7 +173,7 @@ impl Kubo {
         *may_have_entries = true;
         let added = async {
             let earlier = self.late_entries().await?;
-            let path = format!("/{LATE_PREFIX}{cid}-{:x}", rand::random::<u64>());
+            let path = format!("{LATE_PREFIX}{cid}-{:x}", rand::random::<u64>());
             self.add_entry(&path, &[(cid, mode)]).await?;
             late.with_unanswered(cid, |request| request.protects = Some(mode));
             self.remove_entries(earlier, |other| other == cid).await
@@ -268,6 +253,11 @@ impl Kubo {
                 Err(IpfsError::Rejected(_)) => Vec::new(),
                 entries => entries?,
             };
+            // A user may have removed an entry, or replaced the repository.
+            let linked = BTreeSet::from_iter(entries.iter().filter_map(|path| cid_of(path)));
+            for (cid, request) in late.state.lock().unanswered.iter_mut() {
+                request.protects.take_if(|_| !linked.contains(cid));
+            }
             let is_done = entries.is_empty() && self.unanswered_cids().is_empty();
             let has_ended = |cid| self.late_requests(cid).is_none();
             // The next call repeats a failed removal.
@@ -277,23 +267,10 @@ impl Kubo {
         Ok(lost)
     }
 
-    /// Returns the paths of the entries.
-    pub(super) async fn late_entries(&self) -> Result<Vec<String>, IpfsError> {
-        let (command, timeout) = (Command::new("files/ls"), self.timeouts.request);
-        let response = self.rpc.post(command.with_argument("arg", "/"), timeout);
-        let list = response.await?.bytes(LIST_BYTES_MAX, timeout).await?;
-        let list: Listing = serde_json::from_slice(&list).map_err(IpfsError::rejected)?;
-        let names = list.entries.into_iter().flatten().map(|entry| entry.name);
-        let names = names.filter(|name| name.starts_with(LATE_PREFIX));
-        Ok(names.map(|name| format!("/{name}")).collect())
-    }
-
-    /// Returns the number of the entries. Lists no directory if this client knows that there are none.
-    pub(super) async fn count_late_entries(&self) -> Result<u64, IpfsError> {
-        match &self.late {
-            Some(late) if !*late.may_have_entries.lock().await => Ok(0),
-            _ => Ok(self.late_entries().await?.len() as u64),
-        }
+    async fn late_entries(&self) -> Result<Vec<String>, IpfsError> {
+        let mut paths = self.list_root_of_files().await?;
+        paths.retain(|path| cid_of(path).is_some());
+        Ok(paths)
     }
 
     async fn remove_entries(

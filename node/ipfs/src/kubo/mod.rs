@@ -7,6 +7,7 @@ mod abandoned;
 mod blocks;
 mod capacity;
 mod collection;
+mod files;
 mod integrity;
 mod inventory;
 mod late;
@@ -52,8 +53,8 @@ use super::{
 };
 
 pub use self::{
-    blocks::CORRUPT_IN_KUBO, integrity::only_kubo_reads, inventory::NetworkUse,
-    rpc::RequestDurations,
+    blocks::CORRUPT_IN_KUBO, collection::is_aborted_collection, integrity::only_kubo_reads,
+    inventory::NetworkUse, rpc::RequestDurations,
 };
 
 /// Timeouts of the requests to Kubo.

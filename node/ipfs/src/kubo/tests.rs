@@ -16,8 +16,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    abandoned::GRACE, collection::directory_of, pins::version_supports_pin_names, rpc::TAG_OPTION,
-    *,
+    abandoned::GRACE, files::directory_of, pins::version_supports_pin_names, rpc::TAG_OPTION, *,
 };
 use crate::{SharedIpfs, connect_origins};
 
@@ -155,6 +154,8 @@ async fn protection_against_late_request_ends_after_an_hour_with_a_pin() {
         (lost, entries.lock().unwrap().len())
     };
     assert_eq!([update().await, update().await], [(vec![], 1), (vec![], 1)]);
+    entries.lock().unwrap().clear();
+    assert_eq!([update().await, update().await], [(vec![], 0), (vec![], 1)]);
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(3600)).await;
     tokio::time::resume();

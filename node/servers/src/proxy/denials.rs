@@ -97,7 +97,7 @@ async fn check_paths(
         Denial::Stat | Denial::Unchecked => return Ok(()),
         // Clients expect the words of Kubo for a missing file.
         Denial::File | Denial::Copy => {
-            let root = super::files::files_root(client).await.map(|(root, _)| root);
+            let root = super::files::files_root(client).await;
             let root = root.ok_or_else(|| unchecked("failed to read the mutable files of Kubo"))?;
             return Ok(check_arguments(cluster, &[&format!("/ipfs/{root}{first}")]).await?);
         }

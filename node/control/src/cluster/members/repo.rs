@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt};
-use ipfs_cluster_ipfs::{GcEvent, IpfsError, IpfsStream, RepoStat};
+use ipfs_cluster_ipfs::{GcEvent, IpfsError, IpfsStream, RepoStat, kubo::is_aborted_collection};
 use ipfs_cluster_protocol::{
     api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
     codec,
@@ -224,7 +224,7 @@ impl Cluster {
                 Ok(GcEvent::Failed(error)) => RepoGcKey { key: None, error },
                 // The stream ends, but the removed blocks are known.
                 Err(error) => {
-                    if matches!(error, IpfsError::Rejected(_)) && !self.0.ipfs.has_member_source() {
+                    if is_aborted_collection(&error) {
                         self.record_collection(true);
                     }
                     own.error = error.to_string();

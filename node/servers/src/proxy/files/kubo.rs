@@ -5,7 +5,10 @@ use std::time::Duration;
 use http::Request;
 use http_body_util::{BodyExt, Limited};
 use ipfs_cluster_control::cluster::{Cluster, files::Files};
-use ipfs_cluster_ipfs::size::measure;
+use ipfs_cluster_ipfs::{
+    kubo::{Kubo, KuboTimeouts},
+    size::measure,
+};
 use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
 use ipfs_cluster_runtime::http::client::HttpClient;
 use serde::Deserialize;
@@ -18,20 +21,19 @@ const STAT_BYTES_MAX: usize = 64 * 1024;
 /// Maximum time until Kubo returns the root of its mutable files.
 const STAT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the CID of the directory with the mutable files of Kubo, and whether it is known to be empty.
-pub(in crate::proxy) async fn files_root(client: &HttpClient) -> Option<(Cid, bool)> {
+/// Returns the CID of the directory with the mutable files of Kubo.
+pub(in crate::proxy) async fn files_root(client: &HttpClient) -> Option<Cid> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
     struct Stat {
         hash: String,
-        blocks: Option<u64>,
     }
     let read = async {
         let request = Request::post("/api/v0/files/stat?arg=/").body(empty_body());
         let response = client.request(request.ok()?, STAT_TIMEOUT).await.ok()?;
         let body = Limited::new(response.into_body(), STAT_BYTES_MAX);
         let stat: Stat = serde_json::from_slice(&body.collect().await.ok()?.to_bytes()).ok()?;
-        Some((stat.hash.parse().ok()?, stat.blocks == Some(0)))
+        stat.hash.parse().ok()
     };
     timeout(STAT_TIMEOUT, read).await.ok()?
 }
@@ -49,9 +51,10 @@ pub(in crate::proxy) async fn keeps_own_files(
     if files.has_tree() {
         return Ok(false);
     }
-    let root = files_root(client).await;
+    let kubo = Kubo::with_client(client.clone(), KuboTimeouts::default());
+    let has_files = timeout(STAT_TIMEOUT, kubo.has_files_of_users()).await;
     let has_tree = match files.is_available().await {
-        Ok(true) if root.is_some_and(|(_, is_empty)| is_empty) => return Ok(false),
+        Ok(true) if has_files == Ok(Ok(false)) => return Ok(false),
         Ok(true) => files.has_latest_tree().await,
         Ok(false) => Ok(false),
         Err(error) => Err(error),
