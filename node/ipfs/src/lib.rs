@@ -22,7 +22,7 @@ pub mod size;
 pub mod uploaded;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fmt,
     sync::{Arc, LazyLock},
     time::Duration,
@@ -359,17 +359,14 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
 
     /// Returns the CIDs whose pins a late request can remove.
     #[doc(hidden)]
-    fn protected_cids(&self) -> Vec<Cid> {
+    fn guarded_cids(&self) -> Vec<Cid> {
         Vec::new()
     }
 
-    /// Adds and ends the protections of these CIDs. Returns the `wanted` ones without a pin, whose protections stay.
+    /// Adds or ends the second pin that guards such a CID. Returns `false` if the node lacks the `wanted` pin.
     #[doc(hidden)]
-    async fn update_protections(
-        &self,
-        _wanted: &BTreeMap<Cid, PinMode>,
-    ) -> Result<Vec<Cid>, IpfsError> {
-        Ok(Vec::new())
+    async fn update_guard(&self, _cid: Cid, _wanted: Option<PinMode>) -> Result<bool, IpfsError> {
+        Ok(true)
     }
 
     /// Returns the data that the node keeps apart from its pins.

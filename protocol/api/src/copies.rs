@@ -104,7 +104,7 @@ pub struct PinCopies {
     pub copies: u32,
     /// Number of required copies.
     pub required: u32,
-    /// Reason for the lack of copies. Empty if none is known.
+    /// Reason for the lack of copies, or a doubt about a counted one. Empty if none is known.
     pub error: String,
     /// Number of copies that their peers still read. Only present if `copies` counts hashed copies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -141,9 +141,12 @@ impl PinCopies {
             () => CopiesState::Fetching,
         };
         let errors = info.peer_map.values().filter(|peer| peer.has_failure());
+        let mut peers = info.peer_map.values();
+        let doubt = peers.find(|peer| !peer.error.is_empty() && !peer.has_failure());
         let error = match (state, errors.min_by_key(|peer| peer.status != PinError)) {
             (CopiesState::NotPinned, _) => "the CID is not pinned".to_owned(),
-            (CopiesState::Enough, _) | (_, None) => String::new(),
+            (CopiesState::Enough, _) => doubt.map(|peer| peer.error.clone()).unwrap_or_default(),
+            (_, None) => String::new(),
             (_, Some(peer)) => peer.error.clone(),
         };
         Self {

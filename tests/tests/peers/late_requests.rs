@@ -1,9 +1,9 @@
 //! A proxy delivers a request to Kubo after the peer has given it up.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::ready, sync::Arc, time::Duration};
 
 use ipfs_cluster_ipfs::IpfsNode;
-use ipfs_cluster_tests::{Cluster, Setup, http, random_bytes, run_test};
+use ipfs_cluster_tests::{Cluster, Setup, http, random_bytes, run_test, wait_until};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, copy},
     net::{TcpListener, TcpStream},
@@ -80,17 +80,16 @@ pub(crate) fn collect_after_late_request() {
             }
             kubo.run(&["repo", "gc"]);
             kubo.run(&["dag", "stat", "--offline", &cid]);
-            assert_eq!(kubo.client().mutable_root().await, Ok(None));
-            // The entry does not count as a file of a user, which would keep this directory on Kubo.
-            let proxy = format!("--api=/ip4/127.0.0.1/tcp/{}", peer.proxy_port());
-            kubo.run(&[&proxy, "files", "mkdir", "/new"]);
 
-            assert_eq!(peer.ctl(&["recover", &cid]).0, 0);
+            wait_until("restored pin", Duration::from_secs(60), || {
+                let pins = kubo.run(&["pin", "ls", "--type=recursive"]);
+                ready(pins.contains(&cid).then_some(()).ok_or(pins))
+            })
+            .await;
             cluster.wait_for_status(0, &cid, "pinned", 1).await;
             assert_eq!(peer.ctl(&["pin", "rm", "--wait", &cid]).0, 0);
             kubo.run(&["repo", "gc"]);
             assert!(kubo.client().lacks_block(cid.parse().unwrap()).await);
-            assert_eq!(kubo.run(&["files", "ls", "/"]), "");
         }
     });
 }

@@ -208,6 +208,7 @@ pub(crate) fn collect_around_incomplete_pin() {
             &format!("/ipfs/{garbage}"),
             "/.ipfs-cluster-gc",
         ]);
+        assert_eq!(kubo.client().has_files_of_users().await, Ok(false));
         let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
         let (peer, json) = (&cluster.peers[0], cluster.peers[0].dir.join("json"));
         std::fs::write(&json, json!([{"/": file}]).to_string()).unwrap();

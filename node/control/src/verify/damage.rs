@@ -19,13 +19,13 @@ const BLOCKS_MAX: usize = 16_384;
 /// Fingerprint that stands for a block without a name.
 const UNNAMED_BLOCK: u64 = 0;
 
-/// Finding of this peer. A pass covers it if it starts at the time of the finding or later.
+/// Finding of this peer. A pass covers it if it starts after the finding, or at the given time.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Damage {
     /// A block is bad, and was not replaced at once.
-    Block(Cid, Timestamp),
+    Block(Cid),
     /// Like `Block`, in a copy that counted as whole. The block may therefore have been whole since the last pass.
-    BlockOfWholeCopy(Cid, Timestamp),
+    BlockOfWholeCopy(Cid),
     /// Kubo lacks a block of some pin.
     UnnamedBlock,
     /// The embedded node has set a corrupt block aside. It reports whether that leaves a gap.
@@ -54,6 +54,8 @@ struct State {
     reports: u64,
     /// Number of these reports before the last complete check of the tracker.
     checked_reports: u64,
+    /// Highest number of damaged copies since `blocks` is full.
+    copies_while_full: u64,
 }
 
 /// Part of [`KnownDamage`] that survives a restart.
@@ -75,24 +77,23 @@ fn fingerprint(cid: Cid) -> u64 {
 
 impl CopyLedger {
     pub(super) fn add_damage(&self, damage: Damage) {
-        let mut state = self.damage.state.lock();
+        let (mut state, now) = (self.damage.state.lock(), Some(wall_clock()));
         let (outdates_hashes, needs_pass) = match damage {
-            Damage::Block(cid, at) => {
+            Damage::Block(cid) => {
                 // With too many blocks, each pass would find the forgotten ones, and cause another one.
-                let at = Some(at).filter(|_| !state.is_full());
+                let at = now.filter(|_| !state.is_full());
                 let is_new = state.add_block(fingerprint(cid), at);
                 (is_new, at.filter(|_| is_new))
             }
-            Damage::BlockOfWholeCopy(cid, at) => {
+            Damage::BlockOfWholeCopy(cid) => {
                 let block = fingerprint(cid);
                 if state.blocks.get(&block) == Some(&None) {
                     state.blocks.remove(&block);
                 }
-                let is_new = state.add_block(block, Some(at));
-                (is_new, is_new.then_some(at))
+                let is_new = state.add_block(block, now);
+                (is_new, now.filter(|_| is_new))
             }
             Damage::UnnamedBlock => {
-                let now = Some(wall_clock());
                 state.blocks.insert(UNNAMED_BLOCK, now);
                 (true, now)
             }
@@ -114,10 +115,9 @@ impl CopyLedger {
     pub(crate) fn has_unassigned_damage(&self, node: &dyn IpfsNode) -> bool {
         let (has_found, reports) = (node.has_found_damage(), *node.damage_reports().borrow());
         let state = self.damage.state.lock();
-        match node.stored_blocks().hashes_new_pins() {
-            true => has_found && state.checked_reports < reports,
-            false => state.is_full() || state.blocks.values().any(Option::is_some),
-        }
+        has_found && state.checked_reports < reports
+            || state.is_full()
+            || state.blocks.values().any(Option::is_some)
     }
 }
 
@@ -180,12 +180,16 @@ impl KnownDamage {
         self.state.lock().blocks.remove(&UNNAMED_BLOCK);
     }
 
-    /// Frees a full list while no copy is damaged. The blocks that a pass has covered then belong to no pin.
-    pub(super) fn make_room(&self) {
+    /// Frees a full list once fewer copies are damaged, or none. A pass then finds the blocks that still belong to a pin.
+    pub(super) fn make_room(&self, damaged_copies: u64) {
         let mut state = self.state.lock();
-        if state.is_full() {
+        if state.is_full() && damaged_copies < state.copies_while_full.max(1) {
             state.blocks.retain(|_, at| at.is_some());
         }
+        state.copies_while_full = match state.is_full() {
+            true => state.copies_while_full.max(damaged_copies),
+            false => 0,
+        };
     }
 
     /// Returns the earliest start of a pass that covers all damage, if any is left. The IPFS node has made this number of reports.
@@ -231,7 +235,7 @@ mod tests {
     fn is_new(ledger: &CopyLedger, n: usize) -> bool {
         ledger.start_hashing(PinSeq(1));
         ledger.set_hashed(PinSeq(1), Duration::ZERO);
-        ledger.add_damage(Damage::Block(cid(RAW, n), Timestamp(5)));
+        ledger.add_damage(Damage::Block(cid(RAW, n)));
         !ledger.is_hashed(PinSeq(1), None)
     }
 
@@ -248,10 +252,12 @@ mod tests {
         let ledger = CopyLedger::default();
         assert!((0..=BLOCKS_MAX).all(|n| is_new(&ledger, n)));
         assert_eq!(ledger.damage.snapshot().blocks.len(), BLOCKS_MAX);
-        ledger.damage.set_verified(Timestamp(5), true, 0);
+        ledger.damage.set_verified(Timestamp(u64::MAX), true, 0);
         assert_eq!([1, 0].map(|n| is_new(&ledger, n)), [false, true]);
         assert_eq!(ledger.damage.unverified(0), None, "passes would never end");
-        ledger.damage.make_room();
+        ledger.damage.make_room(2);
+        assert_eq!(ledger.damage.snapshot().blocks.len(), BLOCKS_MAX);
+        ledger.damage.make_room(1);
         assert_eq!(ledger.damage.snapshot().blocks, []);
     }
 
@@ -260,11 +266,12 @@ mod tests {
         let (before, ledger) = (CopyLedger::default(), CopyLedger::default());
         assert!(is_new(&before, 7));
         ledger.damage.load(before.damage.snapshot());
-        ledger.damage.set_verified(Timestamp(4), true, 0);
+        let at = ledger.damage.unverified(0).unwrap();
+        ledger.damage.set_verified(Timestamp(at.0 - 1), true, 0);
         assert_eq!(ledger.damage.snapshot(), before.damage.snapshot());
-        ledger.damage.set_verified(Timestamp(5), false, 0);
-        assert_eq!(ledger.damage.snapshot().blocks[0].1, Some(Timestamp(5)));
-        ledger.damage.set_verified(Timestamp(5), true, 1);
+        ledger.damage.set_verified(at, false, 0);
+        assert_eq!(ledger.damage.snapshot().blocks[0].1, Some(at));
+        ledger.damage.set_verified(at, true, 1);
         assert!(!is_new(&ledger, 7));
         assert_eq!(ledger.damage.snapshot().blocks[0].1, None);
         assert_eq!(ledger.damage.unverified(1), None);

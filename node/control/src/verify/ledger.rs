@@ -99,7 +99,7 @@ pub(crate) struct Hashing<'a> {
     pub(super) walk: PinWalk<'a>,
     /// Whether the tracker already repairs the copy, and reports the events.
     pub(crate) is_known: bool,
-    /// Start of the pass that reads the copy, which counts as the time of its findings.
+    /// Start of the pass that reads the copy, which covers the damage that it repairs.
     pub(super) pass_start: Option<Timestamp>,
     node: &'a dyn IpfsNode,
 }
@@ -251,6 +251,10 @@ impl CopyLedger {
         self.is_damaged(seq) || self.suspects.has_root(cid)
     }
 
+    pub(super) fn damaged_count(&self) -> u64 {
+        self.sets.lock().damaged.len()
+    }
+
     /// Returns the first damaged copies.
     pub(super) fn damaged(&self, limit: usize) -> Vec<u64> {
         self.sets.lock().damaged.iter().take(limit).collect()
@@ -348,7 +352,7 @@ impl Hashing<'_> {
         let new_damage = new_damage.filter(|_| !self.is_known && !was_damaged);
         if let Some(cause) = new_damage {
             ledger.report_damage(spec, cause);
-            ledger.add_damage(Damage::Symptom(self.finding_time()));
+            ledger.add_damage(Damage::Symptom(self.pass_start.unwrap_or_else(wall_clock)));
         }
         let Some(lost_block) = report.lost_block else {
             if new_damage.is_some() {
@@ -373,23 +377,11 @@ impl Hashing<'_> {
     }
 
     fn observe(&self, cid: Cid, is_whole: bool) {
-        let ledger = self.ledger;
-        if is_whole {
-            return ledger.damage.forget_block(cid);
+        match (is_whole, self.is_known) {
+            (true, _) => self.ledger.damage.forget_block(cid),
+            (false, true) => self.ledger.add_damage(Damage::Block(cid)),
+            (false, false) => self.ledger.add_damage(Damage::BlockOfWholeCopy(cid)),
         }
-        // Only a later pass finds all pins of a block in Kubo. For the embedded node, the tracker does.
-        let at = match self.node.stored_blocks().hashes_new_pins() {
-            true => self.finding_time(),
-            false => wall_clock(),
-        };
-        ledger.add_damage(match self.is_known {
-            true => Damage::Block(cid, at),
-            false => Damage::BlockOfWholeCopy(cid, at),
-        });
-    }
-
-    fn finding_time(&self) -> Timestamp {
-        self.pass_start.unwrap_or_else(wall_clock)
     }
 
     /// Reports and records without a read that the copy lacks its root block.

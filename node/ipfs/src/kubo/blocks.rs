@@ -54,6 +54,7 @@ struct BlockFormat {
     codec: &'static str,
     hash: HashFunction,
     digest_len: usize,
+    pins: bool,
 }
 
 impl BlockFormat {
@@ -73,6 +74,7 @@ impl BlockFormat {
             },
             hash: HashFunction::by_code(hash.code()).ok_or_else(unknown)?,
             digest_len: hash.digest().len(),
+            pins: false,
         })
     }
 
@@ -84,7 +86,7 @@ impl BlockFormat {
         let command = Command::new("block/put")
             .with_argument(option, value)
             .with_argument("mhtype", self.hash.name())
-            .with_argument("pin", false);
+            .with_argument("pin", self.pins);
         let full_len = self.hash.digest(b"").digest().len();
         if self.digest_len == full_len {
             command
@@ -201,6 +203,17 @@ impl Kubo {
             rest = &rest[stored..];
         }
         Ok(())
+    }
+
+    /// Stores and pins a block in one step, without a walk through its links.
+    pub(super) async fn put_pinned(&self, block: &Block) -> Result<(), IpfsError> {
+        let format = BlockFormat {
+            pins: true,
+            ..BlockFormat::from_cid(&block.cid)?
+        };
+        self.post_batch(format, std::slice::from_ref(block))
+            .await
+            .map(drop)
     }
 
     /// Sends blocks of one format. Returns how many of the first blocks the node stored.

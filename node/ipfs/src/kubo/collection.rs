@@ -5,14 +5,27 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
+use ipfs_cluster_protocol::{
+    content::{
+        Block, DAG_PB, RAW,
+        dag_pb::{DagPbLink, DagPbNode},
+        hash::HashFunction,
+        unixfs::{UnixFs, UnixFsType},
+    },
+    id::{Cid, WideCid},
+    limits::JSON_BODY_BYTES_MAX,
+    pin::PinMode,
+};
 use serde::Deserialize;
+use serde_json::Value;
 use tokio::{sync::OwnedMutexGuard, time::Instant};
 
-use super::{Kubo, files::SPARED_PATH, rpc::Command};
+use super::{Kubo, rpc::Command};
 use crate::{GcEvent, IpfsError, IpfsStream};
 
+const SPARED_PATH: &str = "/.ipfs-cluster-gc";
 /// Start of the error with which Kubo ends a collection before it removes anything.
 const ABORTED: &str = "garbage collection aborted";
 
@@ -38,6 +51,29 @@ pub fn is_aborted_collection(error: &IpfsError) -> bool {
     matches!(error, IpfsError::Rejected(text) if text.starts_with(ABORTED))
 }
 
+/// Returns a directory that links to the roots of pins. Its names begin with a prefix.
+pub(super) fn directory_of(pins: &[(Cid, PinMode)], prefix: &str) -> Block {
+    let links = pins.iter().enumerate().map(|(n, (cid, mode))| DagPbLink {
+        cid: match mode {
+            PinMode::Recursive => *cid,
+            // A raw block has no links.
+            PinMode::Direct => Cid(WideCid::new_v1(RAW, *cid.0.hash())),
+        },
+        name: format!("{prefix}{n:05}").into(),
+        dag_size: 0,
+    });
+    let node = DagPbNode {
+        links: links.collect(),
+        data: Some(UnixFs::new(UnixFsType::Directory).encode()),
+    };
+    let data = Bytes::from(node.encode());
+    let cid = Cid(WideCid::new_v1(
+        DAG_PB,
+        HashFunction::SHA2_256.digest(&data),
+    ));
+    Block { cid, data }
+}
+
 impl Kubo {
     /// Starts a collection that keeps the stored blocks of these pins.
     pub(super) async fn collect_sparing(
@@ -48,8 +84,14 @@ impl Kubo {
         if pins.is_empty() {
             return self.collect_garbage().await;
         }
+        let directory = directory_of(pins, "");
+        let copy = Command::new("files/cp")
+            .with_argument("arg", format!("/ipfs/{}", directory.cid))
+            .with_argument("arg", SPARED_PATH)
+            .with_argument("offline", true);
+        self.send_blocks(&[directory]).await?;
         *lacks_spared = false;
-        self.add_entry(SPARED_PATH, pins).await?;
+        self.run_on_files(copy).await?;
         // Only a failure to spare the pins is the error of this function.
         let events = stream::iter([self.collect_garbage().await]).try_flatten();
         let node = self.clone();
@@ -101,10 +143,53 @@ impl Kubo {
     /// Removes the entry of an ended or interrupted collection. No other one adds it while the result exists.
     pub(super) async fn remove_leftover(&self) -> Result<OwnedMutexGuard<bool>, IpfsError> {
         let mut lacks_spared = self.lacks_spared.clone().lock_owned().await;
-        if !*lacks_spared {
-            self.remove_entry(SPARED_PATH).await?;
+        if !*lacks_spared && self.has_spared().await? {
+            let command = Command::new("files/rm")
+                .with_argument("arg", SPARED_PATH)
+                .with_argument("recursive", true)
+                .with_argument("force", true);
+            self.run_on_files(command).await?;
         }
         *lacks_spared = true;
         Ok(lacks_spared)
+    }
+
+    /// Fails if the mutable files have the entry, which a collection of another process may need.
+    pub(super) async fn check_only_own_files(&self) -> Result<(), IpfsError> {
+        match self.has_spared().await? {
+            true => Err(IpfsError::Rejected(format!(
+                "the mutable files have the entry of an `ipfs gc`; wait for the end of that collection, or after an \
+                 interruption run `ipfs files rm -r {SPARED_PATH}`"
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns whether the mutable files have more than the entry of a collection.
+    #[doc(hidden)]
+    pub async fn has_files_of_users(&self) -> Result<bool, IpfsError> {
+        match self.stat_files().await?.entries {
+            1 => {
+                let command = Command::new("files/ls").with_argument("arg", "/");
+                let list: Value = self.rpc.post_json(command, self.timeouts.request).await?;
+                let mut entries = list["Entries"].as_array().into_iter().flatten();
+                Ok(entries.any(|entry| entry["Name"] != SPARED_PATH[1..]))
+            }
+            entries => Ok(entries > 0),
+        }
+    }
+
+    async fn has_spared(&self) -> Result<bool, IpfsError> {
+        let command = Command::new("files/stat").with_argument("arg", SPARED_PATH);
+        match self.run_on_files(command).await {
+            Err(error @ IpfsError::Unreachable(_)) => Err(error),
+            found => Ok(found.is_ok()),
+        }
+    }
+
+    async fn run_on_files(&self, command: Command) -> Result<(), IpfsError> {
+        let timeout = self.timeouts.request;
+        let response = self.rpc.post(command, timeout).await?;
+        response.bytes(JSON_BODY_BYTES_MAX, timeout).await.map(drop)
     }
 }

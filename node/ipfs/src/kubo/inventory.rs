@@ -51,6 +51,15 @@ impl NetworkUse {
 }
 
 #[derive(Deserialize)]
+pub(super) struct FilesStatResponse {
+    #[serde(rename = "Hash")]
+    root: Cid,
+    /// Number of links of the root.
+    #[serde(rename = "Blocks")]
+    pub(super) entries: u64,
+}
+
+#[derive(Deserialize)]
 struct KeyListResponse {
     #[serde(rename = "Keys")]
     keys: Option<Vec<KeyEntry>>,
@@ -96,6 +105,21 @@ impl Kubo {
             .await
     }
 
+    /// Returns the root of the mutable files (`ipfs files`), or `None` if there are no files.
+    pub async fn mutable_root(&self) -> Result<Option<Cid>, IpfsError> {
+        let stat = self.stat_files().await?;
+        if stat.entries == 0 {
+            return Ok(None);
+        }
+        self.check_only_own_files().await?;
+        Ok(Some(stat.root))
+    }
+
+    pub(super) async fn stat_files(&self) -> Result<FilesStatResponse, IpfsError> {
+        let command = Command::new("files/stat").with_argument("arg", "/");
+        self.rpc.post_json(command, self.timeouts.request).await
+    }
+
     /// Returns the names of the keys for IPNS, without the key of the node itself.
     pub async fn key_names(&self) -> Result<Vec<String>, IpfsError> {
         let names = self.keys().await?.into_iter().map(|(name, _)| name);
@@ -117,7 +141,7 @@ impl Kubo {
     pub(super) async fn files_and_keys(&self) -> Result<OwnData, IpfsError> {
         let files = {
             let _turn = self.remove_leftover().await?;
-            self.read_root_of_files().await?.0
+            self.mutable_root().await?
         };
         let mut keys = self.keys().await?;
         if self.own_name().await?.is_none() {

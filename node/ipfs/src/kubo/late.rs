@@ -1,11 +1,13 @@
 //! Protects pins against requests that reach Kubo after this client has given them up.
 //!
 //! A proxy can deliver such a request after an outage, and `pin/rm` or a canceled `pin/add` then removes a newer pin. Until
-//! the next comparison, a collection of Kubo would delete its blocks. An entry in the mutable files prevents that.
+//! the next comparison, a collection of Kubo would delete its blocks. A guard prevents that: a second pin, of a directory
+//! with one link. An entry in the mutable files would not do, because a collection of Kubo before 0.43 can damage it.
 //!
-//! **Invariant:** a file has the CID of each such request until its response. Without a response, the client reports a pin
-//! of this CID only after an attempt to add an entry, for [`DELAY_MAX`] after the end of the request and after each start.
-//! The entry of a wanted CID ends only while Kubo has its pin.
+//! **Invariant:** a file has the CID of each such request until its response, and each guard until its removal. Without a
+//! response, the client reports a pin of this CID only with a guard, for [`DELAY_MAX`] after the end of the request and
+//! after each start. The guard of a wanted CID ends only while Kubo has its pin. This holds for [`CIDS_MAX`] CIDs,
+//! as long as the file and Kubo accept writes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,27 +17,32 @@ use std::{
 };
 
 use hashlink::LinkedHashMap;
-use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
+use ipfs_cluster_protocol::{content::Block, id::Cid, pin::PinMode};
 use ipfs_cluster_runtime::{env::Env, saved_file::SavedFile};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize, de};
 use tokio::time::Instant;
 
-use super::{Kubo, files::LATE_PREFIX, rpc::is_answered};
+use super::{
+    Kubo,
+    collection::directory_of,
+    rpc::{Command, is_answered},
+};
 use crate::IpfsError;
 
 /// Time in which a request may still arrive. TCP gives up after about 15 minutes.
 const DELAY_MAX: Duration = Duration::from_secs(3600);
 /// Maximum number of CIDs without a response. An outage adds one for each concurrent pin.
-const UNANSWERED_MAX: usize = 16_384;
+const CIDS_MAX: usize = 16_384;
 
 /// Requests that can remove a pin.
 #[derive(Debug)]
 pub(super) struct LateRequests {
     state: Mutex<State>,
     /// Concurrent requests share a write.
-    file: tokio::sync::Mutex<SavedFile<Vec<Cid>>>,
-    /// Whether Kubo may have entries. Held during their change.
-    may_have_entries: tokio::sync::Mutex<bool>,
+    file: tokio::sync::Mutex<SavedFile<Saved>>,
+    /// Held during a change of a guard.
+    turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -44,33 +51,55 @@ struct State {
     running: BTreeMap<Cid, usize>,
     /// The oldest one is the first.
     unanswered: LinkedHashMap<Cid, Unanswered>,
+    /// Guards that wait for their removal.
+    ended: BTreeSet<Cid>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Unanswered {
     since: Instant,
-    /// Mode of the pin that the entry is known to protect.
-    protects: Option<PinMode>,
-    /// Whether the log has a failure to add the entry.
-    has_failed: bool,
+    guard: Option<Guard>,
 }
 
-/// Returns the CID that an entry protects. A random number follows it, so that a late removal hits no newer entry.
-fn cid_of(path: &str) -> Option<Cid> {
-    let (cid, _) = path.strip_prefix(LATE_PREFIX)?.split_once('-')?;
-    cid.parse().ok()
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Guard {
+    mode: PinMode,
+    /// Gives each guard its own CID, so that a late removal hits no newer one.
+    nonce: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Saved {
+    cids: Vec<(Cid, Option<Guard>)>,
+    ended: BTreeSet<Cid>,
+}
+
+impl Guard {
+    fn block(self, cid: Cid) -> Block {
+        let prefix = format!("ipfs-cluster-guard-{:x}-", self.nonce);
+        directory_of(&[(cid, self.mode)], &prefix)
+    }
 }
 
 impl State {
-    fn add_unanswered(&mut self, cid: Cid) {
-        let request = Unanswered {
-            since: Instant::now(),
-            protects: None,
-            has_failed: false,
-        };
-        self.unanswered.insert(cid, request);
-        if self.unanswered.len() > UNANSWERED_MAX {
+    fn add_unanswered(&mut self, cid: Cid, guard: Option<Guard>) {
+        let guard = guard.or_else(|| self.unanswered.get(&cid)?.guard);
+        let since = Instant::now();
+        self.unanswered.insert(cid, Unanswered { since, guard });
+        if self.unanswered.len() > CIDS_MAX
+            && let Some((&oldest, _)) = self.unanswered.front()
+        {
+            self.replace_guard(oldest, None);
             self.unanswered.pop_front();
+        }
+    }
+
+    fn replace_guard(&mut self, cid: Cid, guard: Option<Guard>) {
+        if let Some(request) = self.unanswered.get_mut(&cid)
+            && let Some(old) = std::mem::replace(&mut request.guard, guard)
+            && self.ended.len() < CIDS_MAX
+        {
+            self.ended.insert(old.block(cid).cid);
         }
     }
 }
@@ -78,7 +107,7 @@ impl State {
 struct Running<'a> {
     requests: &'a LateRequests,
     cid: Cid,
-    is_answered: bool,
+    may_arrive: bool,
 }
 
 impl Drop for Running<'_> {
@@ -88,8 +117,8 @@ impl Drop for Running<'_> {
             Some(count @ 2..) => *count -= 1,
             _ => drop(state.running.remove(&self.cid)),
         }
-        if !self.is_answered {
-            state.add_unanswered(self.cid);
+        if self.may_arrive {
+            state.add_unanswered(self.cid, None);
         }
     }
 }
@@ -98,15 +127,26 @@ impl LateRequests {
     /// A failed write is only logged, because an unpin must also work on a full disk.
     async fn save(&self) {
         let file = self.file.lock().await;
-        let cids = {
+        let saved = {
             let state = self.state.lock();
-            Vec::from_iter(state.unanswered.keys().chain(state.running.keys()).copied())
+            let unanswered = state.unanswered.iter().map(|(cid, it)| (*cid, it.guard));
+            let running = state.running.keys().map(|cid| (*cid, None));
+            Saved {
+                cids: unanswered.chain(running).collect(),
+                ended: state.ended.clone(),
+            }
         };
-        file.save(cids).await;
+        file.save(saved).await;
     }
 
-    fn with_unanswered<T>(&self, cid: Cid, access: impl FnOnce(&mut Unanswered) -> T) -> Option<T> {
-        self.state.lock().unanswered.get_mut(&cid).map(access)
+    fn unanswered(&self, cid: Cid) -> Option<Unanswered> {
+        self.state.lock().unanswered.get(&cid).copied()
+    }
+}
+
+impl Unanswered {
+    fn may_arrive(&self) -> bool {
+        self.since.elapsed() < DELAY_MAX
     }
 }
 
@@ -114,13 +154,18 @@ impl Kubo {
     /// Protects the pins against late requests, also those of an earlier client with this file.
     #[doc(hidden)]
     pub async fn with_request_file(self, path: PathBuf, env: &Env) -> Self {
-        let (file, cids) = SavedFile::<Vec<Cid>>::open(path, "kubo-requests", env).await;
-        let mut state = State::default();
-        cids.into_iter().for_each(|cid| state.add_unanswered(cid));
+        let (file, saved) = SavedFile::<Saved>::open(path, "kubo-requests", env).await;
+        let mut state = State {
+            ended: saved.ended,
+            ..State::default()
+        };
+        for (cid, guard) in saved.cids {
+            state.add_unanswered(cid, guard);
+        }
         let late = Some(Arc::new(LateRequests {
             state: state.into(),
             file: file.into(),
-            may_have_entries: true.into(),
+            turn: ().into(),
         }));
         Self { late, ..self }
     }
@@ -135,25 +180,25 @@ impl Kubo {
             return request.await;
         };
         *requests.state.lock().running.entry(cid).or_default() += 1;
-        // Nothing is sent yet.
         let mut running = Running {
             requests,
             cid,
-            is_answered: true,
+            may_arrive: false,
         };
         requests.save().await;
-        running.is_answered = false;
+        running.may_arrive = true;
         let response = request.await;
-        running.is_answered = is_answered(&response);
+        running.may_arrive = !is_answered(&response);
         drop(running);
         requests.save().await;
         response
     }
 
-    /// Returns the requests, if one for this CID may still arrive.
+    /// Returns the requests, if one for this CID has got no response.
     pub(super) fn late_requests(&self, cid: Cid) -> Option<&LateRequests> {
-        let has_cid = |late: &&LateRequests| late.state.lock().unanswered.contains_key(&cid);
-        self.late.as_deref().filter(has_cid)
+        self.late
+            .as_deref()
+            .filter(|late| late.unanswered(cid).is_some())
     }
 
     pub(super) fn unanswered_cids(&self) -> Vec<Cid> {
@@ -161,128 +206,95 @@ impl Kubo {
         self.late.as_deref().map_or_else(Vec::new, cids)
     }
 
-    /// Adds the entry of a pin if it needs one. Returns whether it has added one.
-    async fn protect(&self, cid: Cid, mode: PinMode) -> Result<bool, IpfsError> {
-        let Some(late) = self.late_requests(cid) else {
-            return Ok(false);
+    /// Returns the mode of a pin, after adding its guard if it needs one.
+    pub(super) async fn guarded_pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
+        let found = self.stored_pin_mode(cid).await?;
+        let Some((mode, late)) = found.zip(self.late_requests(cid)) else {
+            return Ok(found);
         };
-        let mut may_have_entries = late.may_have_entries.lock().await;
-        if late.with_unanswered(cid, |request| request.protects != Some(mode)) != Some(true) {
-            return Ok(false);
-        }
-        *may_have_entries = true;
-        let added = async {
-            let earlier = self.late_entries().await?;
-            let path = format!("{LATE_PREFIX}{cid}-{:x}", rand::random::<u64>());
-            self.add_entry(&path, &[(cid, mode)]).await?;
-            late.with_unanswered(cid, |request| request.protects = Some(mode));
-            self.remove_entries(earlier, |other| other == cid).await
+        let _turn = late.turn.lock().await;
+        let Some(request) = late.unanswered(cid).filter(Unanswered::may_arrive) else {
+            return Ok(found);
         };
-        match added.await {
-            Ok(()) => Ok(true),
-            Err(error @ IpfsError::Unreachable(_)) => Err(error),
-            Err(error) => {
-                let fail =
-                    |request: &mut Unanswered| std::mem::replace(&mut request.has_failed, true);
-                if late.with_unanswered(cid, fail) == Some(false) {
-                    let hint = "permit the commands `ipfs files`, or stop the collections of Kubo for an hour";
-                    tracing::warn!(%cid, %error, hint, "failed to protect pin against late request");
-                }
-                Ok(false)
-            }
-        }
-    }
-
-    /// Adds the missing entries of all pins.
-    pub(super) async fn protect_all(&self) -> Result<(), IpfsError> {
-        for cid in self.unanswered_cids() {
-            self.protected_pin_mode(cid).await?;
-        }
-        Ok(())
-    }
-
-    /// Like [`crate::IpfsNode::pin_mode`], without the wait for abandoned requests.
-    pub(super) async fn protected_pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
-        match self.stored_pin_mode(cid).await? {
-            // The request may have arrived before the entry.
-            Some(mode) if self.protect(cid, mode).await? => self.stored_pin_mode(cid).await,
-            mode => Ok(mode),
-        }
-    }
-
-    /// Removes the entry of an unpinned CID. After a failure, it ends with its time.
-    pub(super) async fn unprotect(&self, cid: Cid) {
-        if let Some(late) = self.late_requests(cid) {
-            let _turn = late.may_have_entries.lock().await;
-            late.with_unanswered(cid, |request| request.protects = None);
-            if let Ok(entries) = self.late_entries().await {
-                let _ = self.remove_entries(entries, |other| other == cid).await;
-            }
-        }
-    }
-
-    /// Implements [`crate::IpfsNode::update_protections`].
-    pub(super) async fn update_entries(
-        &self,
-        wanted: &BTreeMap<Cid, PinMode>,
-    ) -> Result<Vec<Cid>, IpfsError> {
-        let Some(late) = &self.late else {
-            return Ok(Vec::new());
-        };
-        let mut lost = Vec::new();
-        for cid in self.unanswered_cids() {
-            // A request that arrives after the query is then too late.
-            let is_over = |request: &Unanswered| request.since.elapsed() >= DELAY_MAX;
-            let was_over = late.with_unanswered(cid, |request| is_over(request)) == Some(true);
-            let mode = self.protected_pin_mode(cid).await?;
-            let is_pinned = |wanted: &PinMode| mode.is_some_and(|mode| mode.covers(*wanted));
-            if !wanted.get(&cid).is_none_or(is_pinned) {
-                lost.push(cid);
-            } else if was_over {
-                let unanswered = &mut late.state.lock().unanswered;
-                if unanswered.get(&cid).is_some_and(is_over) {
-                    unanswered.remove(&cid);
-                }
-            }
+        let guard = request.guard.filter(|guard| guard.mode == mode);
+        let guard = guard.unwrap_or_else(|| {
+            let nonce = rand::random();
+            late.state
+                .lock()
+                .replace_guard(cid, Some(Guard { mode, nonce }));
+            Guard { mode, nonce }
+        });
+        let block = guard.block(cid);
+        let stored = self.pin_name(block.cid, PinMode::Recursive, false);
+        if stored.await?.is_some() {
+            return Ok(found);
         }
         late.save().await;
-        let mut may_have_entries = late.may_have_entries.lock().await;
-        if *may_have_entries {
-            let entries = match self.late_entries().await {
-                // Such a node has refused the entries, too.
-                Err(IpfsError::Rejected(_)) => Vec::new(),
-                entries => entries?,
-            };
-            // A user may have removed an entry, or replaced the repository.
-            let linked = BTreeSet::from_iter(entries.iter().filter_map(|path| cid_of(path)));
-            for (cid, request) in late.state.lock().unanswered.iter_mut() {
-                request.protects.take_if(|_| !linked.contains(cid));
+        match self.put_pinned(&block).await {
+            // A full disk must prevent neither an unpin nor a collection. The next query tries again.
+            Err(IpfsError::Rejected(error)) => {
+                tracing::warn!(%cid, error, "failed to guard pin against late request");
             }
-            let is_done = entries.is_empty() && self.unanswered_cids().is_empty();
-            let has_ended = |cid| self.late_requests(cid).is_none();
-            // The next call repeats a failed removal.
-            let _ = self.remove_entries(entries, has_ended).await;
-            *may_have_entries = !is_done;
+            put => put?,
         }
-        Ok(lost)
+        // The request may have arrived before the guard.
+        self.stored_pin_mode(cid).await
     }
 
-    async fn late_entries(&self) -> Result<Vec<String>, IpfsError> {
-        let mut paths = self.list_root_of_files().await?;
-        paths.retain(|path| cid_of(path).is_some());
-        Ok(paths)
+    /// Ends the guard of an unpinned CID.
+    pub(super) async fn end_guard(&self, cid: Cid) {
+        if let Some(late) = self.late_requests(cid) {
+            let _turn = late.turn.lock().await;
+            late.state.lock().replace_guard(cid, None);
+            self.remove_ended_guards(late).await;
+        }
     }
 
-    async fn remove_entries(
+    /// Implements [`crate::IpfsNode::update_guard`].
+    pub(super) async fn follow_guard(
         &self,
-        paths: Vec<String>,
-        is_selected: impl Fn(Cid) -> bool,
-    ) -> Result<(), IpfsError> {
-        for path in paths {
-            if cid_of(&path).is_some_and(&is_selected) {
-                self.remove_entry(&path).await?;
-            }
+        cid: Cid,
+        wanted: Option<PinMode>,
+    ) -> Result<bool, IpfsError> {
+        let Some(late) = self.late_requests(cid) else {
+            return Ok(true);
+        };
+        self.guarded_pin_mode(cid).await?;
+        let _turn = late.turn.lock().await;
+        let has_arrived = || late.unanswered(cid).is_some_and(|it| !it.may_arrive());
+        let had_arrived = has_arrived();
+        let found = self.stored_pin_mode(cid).await?;
+        let is_kept = wanted.is_none_or(|wanted| found.is_some_and(|mode| mode.covers(wanted)));
+        let ends = is_kept && had_arrived && has_arrived();
+        if ends || wanted.is_none() && found.is_none() {
+            late.state.lock().replace_guard(cid, None);
         }
-        Ok(())
+        // The CID stays until its guard is gone, so that a failed removal is repeated.
+        if self.remove_ended_guards(late).await && ends && has_arrived() {
+            late.state.lock().unanswered.remove(&cid);
+            late.save().await;
+        }
+        Ok(is_kept)
+    }
+
+    /// Returns whether all of them are gone.
+    async fn remove_ended_guards(&self, late: &LateRequests) -> bool {
+        let ended = late.state.lock().ended.clone();
+        for guard in ended {
+            // After a restart, the guard must not be used again.
+            late.save().await;
+            let command = Command::new("pin/rm").with_argument("arg", guard);
+            let removal = self
+                .rpc
+                .post_json::<de::IgnoredAny>(command, self.timeouts.request);
+            match removal.await {
+                Ok(_) | Err(IpfsError::NotPinned) => late.state.lock().ended.remove(&guard),
+                Err(error) => {
+                    tracing::debug!(%guard, %error, "failed to remove guard of pin");
+                    return false;
+                }
+            };
+        }
+        true
     }
 }

@@ -7,7 +7,6 @@ mod abandoned;
 mod blocks;
 mod capacity;
 mod collection;
-mod files;
 mod integrity;
 mod inventory;
 mod late;
@@ -20,7 +19,6 @@ mod tests;
 mod write_check;
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
@@ -270,7 +268,7 @@ impl IpfsNode for Kubo {
             self.add_pin(&request, &mut progress).await?;
         }
         let cid = request.cid;
-        if self.late_requests(cid).is_some() && self.protected_pin_mode(cid).await?.is_none() {
+        if self.late_requests(cid).is_some() && self.guarded_pin_mode(cid).await?.is_none() {
             let text = "a late request has removed the new pin";
             return Err(IpfsError::Unreachable(text.into()));
         }
@@ -282,19 +280,16 @@ impl IpfsNode for Kubo {
         let command = Command::new("pin/rm").with_argument("arg", cid);
         let request = self.rpc.post_json(command, self.timeouts.unpin);
         let _: de::IgnoredAny = self.send_recorded(cid, request).await?;
-        self.unprotect(cid).await;
+        self.end_guard(cid).await;
         Ok(())
     }
 
-    fn protected_cids(&self) -> Vec<Cid> {
+    fn guarded_cids(&self) -> Vec<Cid> {
         self.unanswered_cids()
     }
 
-    async fn update_protections(
-        &self,
-        wanted: &BTreeMap<Cid, PinMode>,
-    ) -> Result<Vec<Cid>, IpfsError> {
-        self.update_entries(wanted).await
+    async fn update_guard(&self, cid: Cid, wanted: Option<PinMode>) -> Result<bool, IpfsError> {
+        self.follow_guard(cid, wanted).await
     }
 
     fn must_fetch(&self, _: &Cid) -> bool {
@@ -303,11 +298,13 @@ impl IpfsNode for Kubo {
 
     async fn pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
         self.wait_for_abandoned(cid).await?;
-        self.protected_pin_mode(cid).await
+        self.guarded_pin_mode(cid).await
     }
 
     async fn pins(&self) -> Result<IpfsStream<(Cid, PinMode)>, IpfsError> {
-        self.protect_all().await?;
+        for cid in self.unanswered_cids() {
+            self.guarded_pin_mode(cid).await?;
+        }
         let recursive = self.pins_of_mode(PinMode::Recursive).await?;
         // Kubo holds a read lock until a list is read, and a waiting pin blocks the next list.
         let node = self.clone();

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex},
 };
 
 use futures::TryStreamExt;
@@ -15,9 +15,7 @@ use ipfs_cluster_tests::stubs::http_server::{
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{
-    abandoned::GRACE, files::directory_of, pins::version_supports_pin_names, rpc::TAG_OPTION, *,
-};
+use super::{abandoned::GRACE, pins::version_supports_pin_names, rpc::TAG_OPTION, *};
 use crate::{SharedIpfs, connect_origins};
 
 #[derive(Deserialize, Clone)]
@@ -118,52 +116,53 @@ async fn pin(kubo: &Kubo, request: NodePinRequest) -> (Result<(), IpfsError>, Ve
 }
 
 #[tokio::test]
-async fn protection_against_late_request_ends_after_an_hour_with_a_pin() {
-    let [is_pinned, accepts] = [true, false].map(|value| Arc::new(AtomicBool::new(value)));
-    let entries = Arc::new(Mutex::new(Vec::<String>::new()));
-    let node_state = (is_pinned.clone(), accepts.clone(), entries.clone());
+async fn guard_against_late_request_ends_after_an_hour_with_a_pin() {
+    let pins = Arc::new(Mutex::new(vec![ROOT.to_owned()]));
+    let node_pins = pins.clone();
     let server = ScriptedServer::new(move |got| {
-        let (is_pinned, accepts, entries) = &node_state;
-        let mut entries = entries.lock().unwrap();
-        let name = got.target.split_once("arg=%2F.").map(|(_, rest)| rest);
-        let name = name.map(|rest| format!(".{}", rest.split('&').next().unwrap()));
-        let body = match command(&got.target) {
-            "pin/rm" => return plain(524, ""),
-            "pin/ls" if is_pinned.load(Relaxed) => json!({"Cid": ROOT}),
-            "block/put" => {
-                json!({"Key": directory_of(&[(cid(ROOT), PinMode::Recursive)]).cid.to_string()})
+        let mut pins = node_pins.lock().unwrap();
+        let index = pins.iter().position(|cid| got.target.contains(cid));
+        let body = match (command(&got.target), index) {
+            ("pin/rm", _) if got.target.contains(ROOT) => return plain(524, ""),
+            ("pin/rm", Some(index)) => json!(pins.remove(index)),
+            ("pin/ls", Some(index)) => json!({"Cid": pins[index]}),
+            ("block/put", _) => {
+                let find = |text: &[u8]| got.body.windows(text.len()).rposition(|it| it == text);
+                let data = &got.body[find(b"\r\n\r\n").unwrap() + 4..find(b"\r\n--").unwrap()];
+                let guard = content::hash::build_cid(1, content::DAG_PB, 0x12, 32, data);
+                pins.push(guard.unwrap().to_string());
+                json!({"Key": pins.last()})
             }
-            "files/ls" if !accepts.load(Relaxed) => return plain(403, ""),
-            "files/ls" => {
-                json!({"Entries": Vec::from_iter(entries.iter().map(|name| json!({"Name": name})))})
-            }
-            "files/cp" => json!(entries.extend(name)),
-            "files/rm" => json!(entries.retain(|other| Some(other) != name.as_ref())),
-            _ => json!({}),
+            _ => return plain(500, r#"{"Message":"not pinned"}"#),
         };
         plain(200, &format!("{body}\n"))
     });
     let (dir, env) = (tempfile::tempdir().unwrap(), real::env());
     let start = || kubo(&server).with_request_file(dir.path().join("requests"), &env);
-    assert!(start().await.unpin(cid(ROOT)).await.is_err());
-    let (node, wanted) = (start().await, [(cid(ROOT), PinMode::Recursive)].into());
-    assert_eq!(node.pin_mode(cid(ROOT)).await, Ok(Some(PinMode::Recursive)));
-    accepts.store(true, Relaxed);
-    let update = async || {
-        let lost = node.update_protections(&wanted).await.unwrap();
-        (lost, entries.lock().unwrap().len())
+    let (root, mode) = (cid(ROOT), Some(PinMode::Recursive));
+    assert!(start().await.unpin(root).await.is_err());
+    assert_eq!(start().await.pin_mode(root).await, Ok(mode));
+    let node = start().await;
+    let update = async |wanted, change: fn(&mut Vec<String>)| {
+        change(&mut pins.lock().unwrap());
+        let is_kept = node.update_guard(root, wanted).await.unwrap();
+        (is_kept, pins.lock().unwrap().len())
     };
-    assert_eq!([update().await, update().await], [(vec![], 1), (vec![], 1)]);
-    entries.lock().unwrap().clear();
-    assert_eq!([update().await, update().await], [(vec![], 0), (vec![], 1)]);
+    let remove = |pins: &mut Vec<String>| pins.retain(|cid| cid != ROOT);
+    let add = |pins: &mut Vec<String>| pins.push(ROOT.to_owned());
+    assert_eq!(
+        update(mode, |pins| assert_eq!(pins.len(), 2)).await,
+        (true, 2)
+    );
+    assert_eq!(update(mode, |pins| pins.truncate(1)).await, (true, 2));
+    assert_eq!(update(None, remove).await, (true, 0));
+    assert_eq!(update(mode, add).await, (true, 2));
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(3600)).await;
     tokio::time::resume();
-    is_pinned.store(false, Relaxed);
-    assert_eq!(update().await, (vec![cid(ROOT)], 1));
-    is_pinned.store(true, Relaxed);
-    assert_eq!(update().await, (vec![], 0));
-    assert_eq!(start().await.protected_cids(), []);
+    assert_eq!(update(mode, remove).await, (false, 1));
+    assert_eq!(update(mode, add).await, (true, 1));
+    assert_eq!(start().await.guarded_cids(), []);
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
     api::overview::{ProblemCode, Severity},
-    id::PinSeq,
+    id::{Cid, PinSeq},
     mutation::{Mutation, is_injected},
     pin::{Pin, PinPhase},
     state::query,
@@ -147,9 +147,9 @@ impl Cluster {
                 format!("wait before you stop another peer, and check the disk of {name}"),
             ),
             None if self.ledger().has_unassigned_damage(&*self.0.ipfs) => (
-                format!("{name} has not verified its pins since it found a bad block on Kubo"),
+                format!("{name} has not verified its pins since it found a bad block"),
                 format!(
-                    "check the disk of {name}, and run `ipfs-cluster-ctl verify --wait`, which must leave no copy unread"
+                    "check the disk of {name}, and run `ipfs-cluster-ctl verify --wait`, which must leave no copy unread; repair or unpin the damaged pins"
                 ),
             ),
             None => return None,
@@ -171,36 +171,26 @@ impl Cluster {
         }
     }
 
-    /// Restores the pins that a late request has removed, and ends their protections in time.
+    /// Restores the pins that a late request has removed, and ends their guards in time.
     async fn follow_late_requests(&self) {
         loop {
             sleep(LATE_INTERVAL).await;
-            if let Err(error) = self.update_protections().await {
-                tracing::debug!(%error, "failed to update protections of pins");
+            for cid in self.0.ipfs.guarded_cids() {
+                if let Err(error) = self.update_guard(cid).await {
+                    tracing::debug!(%cid, %error, "failed to update guard of pin");
+                }
             }
         }
     }
 
-    async fn update_protections(&self) -> Result<(), ClusterError> {
-        let cids = self.0.ipfs.protected_cids();
-        let pins = match cids.is_empty() {
-            true => Vec::new(),
-            false => {
-                self.read_state(move |state| query::pins_by_cid(state, &cids))
-                    .await?
-            }
-        };
-        let held = || {
-            pins.iter()
-                .flatten()
-                .filter(|pin| pin.is_held_by(&self.0.local_peer))
-        };
-        let wanted = held().map(|pin| (pin.spec.cid, pin.spec.mode)).collect();
-        let lost = self.0.ipfs.update_protections(&wanted).await?;
-        for pin in held().filter(|pin| lost.contains(&pin.spec.cid)) {
-            if self.own_phase(pin.seq) == Some(PinPhase::Pinned) {
-                self.0.tracker.recover(pin.spec.cid).await;
-            }
+    async fn update_guard(&self, cid: Cid) -> Result<(), ClusterError> {
+        let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
+        let pin = pin.await?.filter(|pin| pin.is_held_by(&self.0.local_peer));
+        let wanted = pin.as_ref().map(|pin| pin.spec.mode);
+        if !self.0.ipfs.update_guard(cid, wanted).await?
+            && pin.is_some_and(|pin| self.own_phase(pin.seq) == Some(PinPhase::Pinned))
+        {
+            self.0.tracker.recover(cid).await;
         }
         Ok(())
     }
