@@ -30,8 +30,12 @@ pub(super) const SEARCHED_BLOCKS_MAX: usize = 32;
 /// Records a block. Returns whether the peer begins to follow it.
 pub(super) fn add(cluster: &Cluster, cid: Cid) -> bool {
     let (ledger, now) = (cluster.ledger(), wall_clock());
-    ledger.add_damage(Damage::Block(cid));
     let is_new = ledger.suspects.add_block(cid, now);
+    ledger.add_damage(match is_new {
+        true => Damage::UnexpectedBlock(cid),
+        false if ledger.suspects.blocks().contains(&cid) => Damage::FollowedBlock(cid),
+        false => Damage::Block(cid),
+    });
     if is_new {
         tracing::error!(%cid, "IPFS node has corrupt block");
         ledger.add_damage(Damage::Symptom(now));

@@ -24,12 +24,13 @@ const UNNAMED_BLOCK: u64 = 0;
 pub(super) enum Damage {
     /// A block is bad, and was not replaced at once.
     Block(Cid),
-    /// Like `Block`, in a copy that counted as whole. The block may therefore have been whole since the last pass.
-    BlockOfWholeCopy(Cid),
+    /// Like `Block`, where its copy or the block itself counted as whole. So the last pass may have missed it.
+    UnexpectedBlock(Cid),
     /// Kubo lacks a block of some pin.
     UnnamedBlock,
-    /// The embedded node has set a corrupt block aside. It reports whether that leaves a gap.
-    Discarded(Cid),
+    /// A block is corrupt, and its pins are searched for in another way: the embedded node reports a gap, and
+    /// [`super::corrupt`] follows a block of Kubo.
+    FollowedBlock(Cid),
     /// Copies are incomplete, and the tracker repairs them.
     Copies,
     /// A disk rarely damages only one block.
@@ -46,22 +47,27 @@ pub(crate) struct KnownDamage {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Fingerprints of the bad blocks, each with its time until a pass has covered it.
-    blocks: LinkedHashMap<u64, Option<Timestamp>>,
+    /// Bad blocks by their fingerprints.
+    blocks: LinkedHashMap<u64, BadBlock>,
     /// Time of the latest finding that no pass has covered.
     unverified: Option<Timestamp>,
     /// Number of damage reports of the IPFS node that `unverified` includes.
     reports: u64,
     /// Number of these reports before the last complete check of the tracker.
     checked_reports: u64,
-    /// Highest number of damaged copies since `blocks` is full.
-    copies_while_full: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct BadBlock {
+    /// Time of its discovery, until a pass has covered it.
+    unverified: Option<Timestamp>,
+    seen_at: Timestamp,
 }
 
 /// Part of [`KnownDamage`] that survives a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SavedDamage {
-    blocks: Vec<(u64, Option<Timestamp>)>,
+    blocks: Vec<(u64, BadBlock)>,
     unverified: Option<Timestamp>,
 }
 
@@ -85,19 +91,24 @@ impl CopyLedger {
                 let is_new = state.add_block(fingerprint(cid), at);
                 (is_new, at.filter(|_| is_new))
             }
-            Damage::BlockOfWholeCopy(cid) => {
+            Damage::UnexpectedBlock(cid) => {
                 let block = fingerprint(cid);
-                if state.blocks.get(&block) == Some(&None) {
+                if state
+                    .blocks
+                    .get(&block)
+                    .is_some_and(|it| it.unverified.is_none())
+                {
                     state.blocks.remove(&block);
                 }
                 let is_new = state.add_block(block, now);
                 (is_new, now.filter(|_| is_new))
             }
             Damage::UnnamedBlock => {
-                state.blocks.insert(UNNAMED_BLOCK, now);
+                state.blocks.remove(&UNNAMED_BLOCK);
+                state.add_block(UNNAMED_BLOCK, now);
                 (true, now)
             }
-            Damage::Discarded(cid) => (state.add_block(fingerprint(cid), None), None),
+            Damage::FollowedBlock(cid) => (state.add_block(fingerprint(cid), None), None),
             Damage::Copies => (true, None),
             Damage::Symptom(at) => (false, Some(at)),
         };
@@ -117,7 +128,7 @@ impl CopyLedger {
         let state = self.damage.state.lock();
         has_found && state.checked_reports < reports
             || state.is_full()
-            || state.blocks.values().any(Option::is_some)
+            || state.blocks.values().any(|it| it.unverified.is_some())
     }
 }
 
@@ -127,11 +138,19 @@ impl State {
     }
 
     /// Returns whether the block is new.
-    fn add_block(&mut self, fingerprint: u64, at: Option<Timestamp>) -> bool {
-        if self.blocks.to_back(&fingerprint).is_some() {
+    fn add_block(&mut self, fingerprint: u64, unverified: Option<Timestamp>) -> bool {
+        let seen_at = wall_clock();
+        if let Some(known) = self.blocks.to_back(&fingerprint) {
+            known.seen_at = seen_at;
             return false;
         }
-        self.blocks.insert(fingerprint, at);
+        self.blocks.insert(
+            fingerprint,
+            BadBlock {
+                unverified,
+                seen_at,
+            },
+        );
         if self.blocks.len() > BLOCKS_MAX {
             self.blocks.pop_front();
         }
@@ -147,7 +166,9 @@ impl State {
         let now = Some(wall_clock());
         if self.unverified > now {
             self.unverified = now;
-            self.blocks.values_mut().for_each(|at| *at = now.min(*at));
+            for block in self.blocks.values_mut() {
+                block.unverified = now.min(block.unverified);
+            }
         }
     }
 }
@@ -162,7 +183,7 @@ impl KnownDamage {
     pub(super) fn snapshot(&self) -> SavedDamage {
         let state = self.state.lock();
         SavedDamage {
-            blocks: Vec::from_iter(state.blocks.iter().map(|(block, at)| (*block, *at))),
+            blocks: Vec::from_iter(state.blocks.iter().map(|(key, block)| (*key, *block))),
             unverified: state.unverified,
         }
     }
@@ -180,18 +201,6 @@ impl KnownDamage {
         self.state.lock().blocks.remove(&UNNAMED_BLOCK);
     }
 
-    /// Frees a full list once fewer copies are damaged, or none. A pass then finds the blocks that still belong to a pin.
-    pub(super) fn make_room(&self, damaged_copies: u64) {
-        let mut state = self.state.lock();
-        if state.is_full() && damaged_copies < state.copies_while_full.max(1) {
-            state.blocks.retain(|_, at| at.is_some());
-        }
-        state.copies_while_full = match state.is_full() {
-            true => state.copies_while_full.max(damaged_copies),
-            false => 0,
-        };
-    }
-
     /// Returns the earliest start of a pass that covers all damage, if any is left. The IPFS node has made this number of reports.
     pub(super) fn unverified(&self, reports: u64) -> Option<Timestamp> {
         let mut state = self.state.lock();
@@ -204,8 +213,12 @@ impl KnownDamage {
         let mut state = self.state.lock();
         state.update(reports);
         state.unverified.take_if(|at| *at <= started_at);
-        for at in state.blocks.values_mut() {
-            at.take_if(|at| has_read_all && *at <= started_at);
+        if has_read_all {
+            // A block that the pass has not seen belongs to no pin.
+            state.blocks.retain(|_, block| {
+                block.unverified.take_if(|at| *at <= started_at);
+                block.seen_at >= started_at
+            });
         }
     }
 
@@ -252,12 +265,10 @@ mod tests {
         let ledger = CopyLedger::default();
         assert!((0..=BLOCKS_MAX).all(|n| is_new(&ledger, n)));
         assert_eq!(ledger.damage.snapshot().blocks.len(), BLOCKS_MAX);
-        ledger.damage.set_verified(Timestamp(u64::MAX), true, 0);
+        ledger.damage.set_verified(wall_clock(), false, 0);
         assert_eq!([1, 0].map(|n| is_new(&ledger, n)), [false, true]);
         assert_eq!(ledger.damage.unverified(0), None, "passes would never end");
-        ledger.damage.make_room(2);
-        assert_eq!(ledger.damage.snapshot().blocks.len(), BLOCKS_MAX);
-        ledger.damage.make_room(1);
+        ledger.damage.set_verified(Timestamp(u64::MAX), true, 0);
         assert_eq!(ledger.damage.snapshot().blocks, []);
     }
 
@@ -270,10 +281,10 @@ mod tests {
         ledger.damage.set_verified(Timestamp(at.0 - 1), true, 0);
         assert_eq!(ledger.damage.snapshot(), before.damage.snapshot());
         ledger.damage.set_verified(at, false, 0);
-        assert_eq!(ledger.damage.snapshot().blocks[0].1, Some(at));
+        assert_eq!(ledger.damage.snapshot().blocks[0].1.unverified, Some(at));
         ledger.damage.set_verified(at, true, 1);
         assert!(!is_new(&ledger, 7));
-        assert_eq!(ledger.damage.snapshot().blocks[0].1, None);
+        assert_eq!(ledger.damage.snapshot().blocks[0].1.unverified, None);
         assert_eq!(ledger.damage.unverified(1), None);
         assert_eq!(ledger.damage.unverified(2), Some(Timestamp(0)));
         ledger.add_damage(Damage::Symptom(Timestamp(u64::MAX)));

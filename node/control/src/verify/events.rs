@@ -76,7 +76,7 @@ pub(super) async fn follow_blocks(
     loop {
         let (is_repaired, detail) = match blocks.recv().await {
             Ok(BlockEvent::Corrupt(cid)) => {
-                cluster.ledger().add_damage(Damage::Discarded(cid));
+                cluster.ledger().add_damage(Damage::FollowedBlock(cid));
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::KeptCorrupt(cid)) if corrupt::add(cluster, cid) => {

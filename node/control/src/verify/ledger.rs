@@ -251,10 +251,6 @@ impl CopyLedger {
         self.is_damaged(seq) || self.suspects.has_root(cid)
     }
 
-    pub(super) fn damaged_count(&self) -> u64 {
-        self.sets.lock().damaged.len()
-    }
-
     /// Returns the first damaged copies.
     pub(super) fn damaged(&self, limit: usize) -> Vec<u64> {
         self.sets.lock().damaged.iter().take(limit).collect()
@@ -380,7 +376,7 @@ impl Hashing<'_> {
         match (is_whole, self.is_known) {
             (true, _) => self.ledger.damage.forget_block(cid),
             (false, true) => self.ledger.add_damage(Damage::Block(cid)),
-            (false, false) => self.ledger.add_damage(Damage::BlockOfWholeCopy(cid)),
+            (false, false) => self.ledger.add_damage(Damage::UnexpectedBlock(cid)),
         }
     }
 

@@ -404,8 +404,6 @@ pub(super) async fn run(
             }
             passes.update_last_verified();
             passes.report_repairs(cluster);
-            let ledger = cluster.ledger();
-            ledger.damage.make_room(ledger.damaged_count());
             cluster.report_damage();
             let (saved_suspects, additions) = suspects.snapshot();
             let saved = passes.with(|state| Saved {

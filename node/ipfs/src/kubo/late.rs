@@ -9,12 +9,7 @@
 //! after each start. The guard of a wanted CID ends only while Kubo has its pin. This holds for [`CIDS_MAX`] CIDs,
 //! as long as the file and Kubo accept writes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use hashlink::LinkedHashMap;
 use ipfs_cluster_protocol::{content::Block, id::Cid, pin::PinMode};
@@ -33,14 +28,16 @@ use crate::IpfsError;
 /// Time in which a request may still arrive. TCP gives up after about 15 minutes.
 const DELAY_MAX: Duration = Duration::from_secs(3600);
 /// Maximum number of CIDs without a response. An outage adds one for each concurrent pin.
-const CIDS_MAX: usize = 16_384;
+const CIDS_MAX: usize = 8192;
+/// Maximum number of ended guards of a CID whose removal is repeated.
+const ENDED_GUARDS_MAX: usize = 4;
 
 /// Requests that can remove a pin.
 #[derive(Debug)]
 pub(super) struct LateRequests {
     state: Mutex<State>,
     /// Concurrent requests share a write.
-    file: tokio::sync::Mutex<SavedFile<Saved>>,
+    file: tokio::sync::Mutex<SavedFile<Vec<(Cid, Guards)>>>,
     /// Held during a change of a guard.
     turn: tokio::sync::Mutex<()>,
 }
@@ -51,14 +48,19 @@ struct State {
     running: BTreeMap<Cid, usize>,
     /// The oldest one is the first.
     unanswered: LinkedHashMap<Cid, Unanswered>,
-    /// Guards that wait for their removal.
-    ended: BTreeSet<Cid>,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct Unanswered {
     since: Instant,
-    guard: Option<Guard>,
+    guards: Guards,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Guards {
+    current: Option<Guard>,
+    /// A late request can also create a guard, so its removal is repeated.
+    ended: Vec<Guard>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,12 +68,6 @@ struct Guard {
     mode: PinMode,
     /// Gives each guard its own CID, so that a late removal hits no newer one.
     nonce: u64,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Saved {
-    cids: Vec<(Cid, Option<Guard>)>,
-    ended: BTreeSet<Cid>,
 }
 
 impl Guard {
@@ -82,24 +78,23 @@ impl Guard {
 }
 
 impl State {
-    fn add_unanswered(&mut self, cid: Cid, guard: Option<Guard>) {
-        let guard = guard.or_else(|| self.unanswered.get(&cid)?.guard);
+    fn add_unanswered(&mut self, cid: Cid, guards: Guards) {
+        let guards = self.unanswered.remove(&cid).map_or(guards, |it| it.guards);
         let since = Instant::now();
-        self.unanswered.insert(cid, Unanswered { since, guard });
-        if self.unanswered.len() > CIDS_MAX
-            && let Some((&oldest, _)) = self.unanswered.front()
-        {
-            self.replace_guard(oldest, None);
+        self.unanswered.insert(cid, Unanswered { since, guards });
+        if self.unanswered.len() > CIDS_MAX {
             self.unanswered.pop_front();
         }
     }
 
     fn replace_guard(&mut self, cid: Cid, guard: Option<Guard>) {
-        if let Some(request) = self.unanswered.get_mut(&cid)
-            && let Some(old) = std::mem::replace(&mut request.guard, guard)
-            && self.ended.len() < CIDS_MAX
-        {
-            self.ended.insert(old.block(cid).cid);
+        if let Some(Unanswered { guards, .. }) = self.unanswered.get_mut(&cid) {
+            guards
+                .ended
+                .extend(std::mem::replace(&mut guards.current, guard));
+            if guards.ended.len() > ENDED_GUARDS_MAX {
+                guards.ended.remove(0);
+            }
         }
     }
 }
@@ -118,7 +113,7 @@ impl Drop for Running<'_> {
             _ => drop(state.running.remove(&self.cid)),
         }
         if self.may_arrive {
-            state.add_unanswered(self.cid, None);
+            state.add_unanswered(self.cid, Guards::default());
         }
     }
 }
@@ -129,18 +124,18 @@ impl LateRequests {
         let file = self.file.lock().await;
         let saved = {
             let state = self.state.lock();
-            let unanswered = state.unanswered.iter().map(|(cid, it)| (*cid, it.guard));
-            let running = state.running.keys().map(|cid| (*cid, None));
-            Saved {
-                cids: unanswered.chain(running).collect(),
-                ended: state.ended.clone(),
-            }
+            let unanswered = state
+                .unanswered
+                .iter()
+                .map(|(cid, it)| (*cid, it.guards.clone()));
+            let running = state.running.keys().map(|cid| (*cid, Guards::default()));
+            unanswered.chain(running).collect()
         };
         file.save(saved).await;
     }
 
     fn unanswered(&self, cid: Cid) -> Option<Unanswered> {
-        self.state.lock().unanswered.get(&cid).copied()
+        self.state.lock().unanswered.get(&cid).cloned()
     }
 }
 
@@ -154,13 +149,10 @@ impl Kubo {
     /// Protects the pins against late requests, also those of an earlier client with this file.
     #[doc(hidden)]
     pub async fn with_request_file(self, path: PathBuf, env: &Env) -> Self {
-        let (file, saved) = SavedFile::<Saved>::open(path, "kubo-requests", env).await;
-        let mut state = State {
-            ended: saved.ended,
-            ..State::default()
-        };
-        for (cid, guard) in saved.cids {
-            state.add_unanswered(cid, guard);
+        let (file, saved) = SavedFile::<Vec<_>>::open(path, "kubo-requests", env).await;
+        let mut state = State::default();
+        for (cid, guards) in saved {
+            state.add_unanswered(cid, guards);
         }
         let late = Some(Arc::new(LateRequests {
             state: state.into(),
@@ -170,7 +162,7 @@ impl Kubo {
         Self { late, ..self }
     }
 
-    /// Runs a request that can remove the pin of a CID.
+    /// Runs a request that can remove the pin of a CID, or add its guard.
     pub(super) async fn send_recorded<T>(
         &self,
         cid: Cid,
@@ -216,7 +208,10 @@ impl Kubo {
         let Some(request) = late.unanswered(cid).filter(Unanswered::may_arrive) else {
             return Ok(found);
         };
-        let guard = request.guard.filter(|guard| guard.mode == mode);
+        let guard = request
+            .guards
+            .current
+            .filter(|guard| guard.mode.covers(mode));
         let guard = guard.unwrap_or_else(|| {
             let nonce = rand::random();
             late.state
@@ -229,8 +224,7 @@ impl Kubo {
         if stored.await?.is_some() {
             return Ok(found);
         }
-        late.save().await;
-        match self.put_pinned(&block).await {
+        match self.send_recorded(cid, self.put_pinned(&block)).await {
             // A full disk must prevent neither an unpin nor a collection. The next query tries again.
             Err(IpfsError::Rejected(error)) => {
                 tracing::warn!(%cid, error, "failed to guard pin against late request");
@@ -246,7 +240,7 @@ impl Kubo {
         if let Some(late) = self.late_requests(cid) {
             let _turn = late.turn.lock().await;
             late.state.lock().replace_guard(cid, None);
-            self.remove_ended_guards(late).await;
+            self.remove_ended_guards(late, cid).await;
         }
     }
 
@@ -270,7 +264,7 @@ impl Kubo {
             late.state.lock().replace_guard(cid, None);
         }
         // The CID stays until its guard is gone, so that a failed removal is repeated.
-        if self.remove_ended_guards(late).await && ends && has_arrived() {
+        if self.remove_ended_guards(late, cid).await && ends && has_arrived() {
             late.state.lock().unanswered.remove(&cid);
             late.save().await;
         }
@@ -278,22 +272,24 @@ impl Kubo {
     }
 
     /// Returns whether all of them are gone.
-    async fn remove_ended_guards(&self, late: &LateRequests) -> bool {
-        let ended = late.state.lock().ended.clone();
-        for guard in ended {
-            // After a restart, the guard must not be used again.
-            late.save().await;
-            let command = Command::new("pin/rm").with_argument("arg", guard);
+    async fn remove_ended_guards(&self, late: &LateRequests, cid: Cid) -> bool {
+        // After a restart, they must not be used again.
+        late.save().await;
+        for guard in late
+            .unanswered(cid)
+            .map_or(Vec::new(), |it| it.guards.ended)
+        {
+            let command = Command::new("pin/rm").with_argument("arg", guard.block(cid).cid);
             let removal = self
                 .rpc
                 .post_json::<de::IgnoredAny>(command, self.timeouts.request);
             match removal.await {
-                Ok(_) | Err(IpfsError::NotPinned) => late.state.lock().ended.remove(&guard),
+                Ok(_) | Err(IpfsError::NotPinned) => {}
                 Err(error) => {
-                    tracing::debug!(%guard, %error, "failed to remove guard of pin");
+                    tracing::debug!(%cid, %error, "failed to remove guard of pin");
                     return false;
                 }
-            };
+            }
         }
         true
     }

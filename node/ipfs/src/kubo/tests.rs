@@ -155,7 +155,10 @@ async fn guard_against_late_request_ends_after_an_hour_with_a_pin() {
         (true, 2)
     );
     assert_eq!(update(mode, |pins| pins.truncate(1)).await, (true, 2));
+    let guard = pins.lock().unwrap()[1].clone();
     assert_eq!(update(None, remove).await, (true, 0));
+    // The request that has added the guard arrives once more.
+    pins.lock().unwrap().push(guard);
     assert_eq!(update(mode, add).await, (true, 2));
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(3600)).await;

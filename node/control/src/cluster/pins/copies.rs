@@ -109,7 +109,9 @@ impl Cluster {
             if found.state != CopiesState::Enough {
                 return Ok(found);
             }
+            let doubt = std::cmp::max(&worst.error, &found.error).clone();
             worst = std::cmp::min_by_key(worst, found, |part| part.copies);
+            worst.error = doubt;
         }
         Ok(worst)
     }
