@@ -2,7 +2,7 @@
 //!
 //! A bad block is new only once, or its retries would prevent all releases.
 //!
-//! **Invariant:** a block that a walk has found whole is no known bad block. So no valid hash relies on a known one.
+//! **Invariant:** a walk that finds a block whole ends its damage. So no valid hash relies on a known bad block.
 
 use hashlink::LinkedHashMap;
 use ipfs_cluster_ipfs::IpfsNode;

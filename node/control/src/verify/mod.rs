@@ -77,7 +77,7 @@ pub(crate) struct Verifier {
 
 impl Cluster {
     /// Records damage if Kubo has aborted a collection, which it does while any pin lacks a block.
-    /// Further aborts are no new damage until a copy is repaired or a collection succeeds.
+    /// Further aborts do not count until a copy is repaired or a collection succeeds.
     pub(crate) fn record_collection(&self, is_aborted: bool) {
         let [[_, repaired], _] = self.ledger().damage_counts();
         let (verifier, now) = (self.verifier(), is_aborted.then_some(repaired));
