@@ -238,7 +238,8 @@ fn waiting_versions_keep_their_first_id() {
     commands.push(with_id(6, retain(1, 0)));
     assert_eq!(versions_after(state, commands, 8), [8]);
     let ids = Vec::from_iter(rows(state, Some("a")).iter().map(|row| row.remover.id));
-    assert_eq!(ids, [1, 1, 1, 4, 5, 6, 6].map(|id| Some(id.into())));
+    // The incomplete save leaves its surplus to the next one.
+    assert_eq!(ids, [1, 1, 1, 5, 5, 6, 6].map(|id| Some(id.into())));
 }
 
 #[test]
