@@ -237,7 +237,7 @@ fn render_repair(status: &RepairStatus<'_>, now: Duration) -> String {
     };
     out.push('\n');
     if report.peers.is_empty() {
-        out.push_str("nothing to repair\n");
+        out.push_str("no pins have to move to other peers\n");
         return out;
     }
     let mut table = Table::new(&[

@@ -33,6 +33,10 @@ pub const RECOVER_QUORUM: &str = "if they are lost for good, stop the remaining 
 /// Next step instead of one that needs a quorum.
 pub(crate) const RESTORE_QUORUM: &str = "restore the quorum first";
 
+/// Doubt about a copy with the status `pinned`. The name of its peer precedes it.
+pub(crate) const UNASSIGNED_DAMAGE: &str =
+    "has found damage, and has yet to check all of its copies";
+
 /// Alternative if a pin has no whole copy. Other pins may have its bad blocks.
 pub(crate) const REPAIR_BLOCKS: &str = "try a repair with `ipfs-cluster-ctl verify --wait`";
 /// Alternative if no peer has the content of a pin.

@@ -355,6 +355,8 @@ pub(crate) fn status_after_shared_damage() {
         let doubt = "PINNED: the peer has found damage";
         let (_, status, _) = peer.ctl(&["status", &file]);
         assert!(status.contains(doubt), "{status}");
+        let (_, explained, _) = peer.ctl(&["pin", "explain", &file]);
+        assert!(explained.contains("peer1 has found damage"), "{explained}");
 
         assert_eq!(peer.ctl(&["pin", "rm", "--wait", &folder]).0, 0);
         assert_eq!(cluster.peers[0].stop().await, Some(0));

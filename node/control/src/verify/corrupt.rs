@@ -90,7 +90,7 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
         match timeout(CHECK_INTERVAL, stored.read_large(&cid)).await {
             Ok(Ok(Some(BlockState::Whole(_)))) => {
                 suspects.remove_block(cid);
-                cluster.ledger().damage.forget_block(cid);
+                cluster.ledger().set_block_whole(cid);
             }
             Ok(Ok(Some(BlockState::Missing))) => missing.push(cid),
             Ok(Ok(_)) => {
@@ -111,10 +111,17 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
     cluster.report_damage();
 }
 
-/// Repeats the check. Never returns.
+/// Repeats the check, and ends the delay of the repairs that have waited for a block. Never returns.
 pub(super) async fn follow(cluster: &Cluster) {
     loop {
         sleep(CHECK_INTERVAL).await;
         check(cluster, None).await;
+        let seqs = cluster.ledger().take_repairable();
+        if !seqs.is_empty() {
+            let pins = cluster.read_state(move |state| query::live_pins(state, &seqs));
+            for pin in pins.await.unwrap_or_default() {
+                cluster.tracker().recover(pin.spec.cid).await;
+            }
+        }
     }
 }

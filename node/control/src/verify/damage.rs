@@ -188,12 +188,10 @@ impl KnownDamage {
         }
     }
 
-    /// Lets the next damage of a block count as new.
-    pub(super) fn forget_block(&self, cid: Cid) {
+    /// Lets the next damage of a block count as new. Returns whether it was bad.
+    pub(super) fn forget_block(&self, cid: Cid) -> bool {
         let blocks = &mut self.state.lock().blocks;
-        if !blocks.is_empty() {
-            blocks.remove(&fingerprint(cid));
-        }
+        !blocks.is_empty() && blocks.remove(&fingerprint(cid)).is_some()
     }
 
     /// Records that Kubo has found the links of all pins.

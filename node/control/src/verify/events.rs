@@ -85,7 +85,7 @@ pub(super) async fn follow_blocks(
                 (false, format!("block {cid} is corrupt"))
             }
             Ok(BlockEvent::Replaced(cid)) => {
-                cluster.ledger().damage.forget_block(cid);
+                cluster.ledger().set_block_whole(cid);
                 (true, format!("block {cid} is replaced"))
             }
             Ok(BlockEvent::Searched { cid, root }) => {

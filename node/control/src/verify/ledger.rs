@@ -77,6 +77,8 @@ struct Sets {
     untracked: RoaringTreemap,
     /// First lost block of a copy.
     lost_blocks: LinkedHashMap<PinSeq, Cid>,
+    /// Damaged copies whose first lost block is whole again.
+    repairable: RoaringTreemap,
     /// Copies that were pinned by their difference to a CID, with the time.
     updates: LinkedHashMap<PinSeq, (Cid, Instant)>,
 }
@@ -279,6 +281,23 @@ impl CopyLedger {
         }
     }
 
+    /// Ends the damage of a block.
+    pub(super) fn set_block_whole(&self, cid: Cid) {
+        if self.damage.forget_block(cid) {
+            let sets = &mut *self.sets.lock();
+            let lost = sets.lost_blocks.iter();
+            let waiting = lost.filter(|(_, block)| block.0.hash() == cid.0.hash());
+            sets.repairable.extend(waiting.map(|(seq, _)| seq.0));
+        }
+    }
+
+    /// Returns the damaged copies whose first lost block has returned since the last call.
+    pub(super) fn take_repairable(&self) -> Vec<PinSeq> {
+        let mut sets = self.sets.lock();
+        let seqs = std::mem::take(&mut sets.repairable) & &sets.damaged;
+        seqs.iter().map(PinSeq).collect()
+    }
+
     /// Ends the damage of a copy that is whole, or that this peer no longer holds.
     pub(crate) fn remove_damaged(&self, seq: PinSeq) {
         let mut sets = self.sets.lock();
@@ -374,7 +393,7 @@ impl Hashing<'_> {
 
     fn observe(&self, cid: Cid, is_whole: bool) {
         match (is_whole, self.is_known) {
-            (true, _) => self.ledger.damage.forget_block(cid),
+            (true, _) => self.ledger.set_block_whole(cid),
             (false, true) => self.ledger.add_damage(Damage::Block(cid)),
             (false, false) => self.ledger.add_damage(Damage::UnexpectedBlock(cid)),
         }
@@ -490,6 +509,21 @@ mod tests {
             ledger.set_hashed(PinSeq(2), Duration::ZERO);
             let counts = [1, 2].map(|seq| ledger.is_hashed(PinSeq(seq), None));
             assert_eq!(counts, [is_known; 2]);
+        }
+    }
+
+    #[tokio::test]
+    async fn returned_block_ends_the_wait_of_its_copies_once() {
+        let ledger = CopyLedger::default();
+        let [block, other] = ["bafkqaaa", "bafkqaalb"].map(|cid| cid.parse::<Cid>().unwrap());
+        for (seq, cid) in [(1, block), (2, other), (3, block)] {
+            ledger.add_damage(Damage::Block(cid));
+            ledger.set_incomplete(PinSeq(seq));
+            ledger.sets.lock().lost_blocks.insert(PinSeq(seq), cid);
+        }
+        for expected in [vec![PinSeq(1), PinSeq(3)], vec![]] {
+            ledger.set_block_whole(block);
+            assert_eq!(ledger.take_repairable(), expected);
         }
     }
 

@@ -265,6 +265,11 @@ impl Kubo {
         }
         // The CID stays until its guard is gone, so that a failed removal is repeated.
         if self.remove_ended_guards(late, cid).await && ends && has_arrived() {
+            if wanted.is_none() && found.is_some() {
+                // Such a pin may also belong to a user of Kubo.
+                let hint = "unless it is your own pin, remove it with `ipfs pin rm` on Kubo";
+                tracing::warn!(%cid, hint, "late request may have left pin in Kubo");
+            }
             late.state.lock().unanswered.remove(&cid);
             late.save().await;
         }

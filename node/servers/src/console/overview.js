@@ -42,6 +42,7 @@ function verdict({ pins: n, quorum, voters, voters_up: up, repair, problems }) {
   if (n.without_copy) {
     return ['warn', `${count(n.without_copy, 'pin has', 'pins have')} no copy yet.`, 'The content has not been found. Keep the machine or service on line that has it.'];
   }
+  if (problems.some((p) => p.code === 'content_lost')) return ['warn', 'A peer has found damage.', 'It may concern further copies. Follow the next step below.'];
   if (n.under_replicated) {
     return ['warn', `Your content is safe, but ${count(n.under_replicated, 'pin is', 'pins are')} missing a copy.`,
       `Each of them can be read from another peer. ${repairText(repair)}`];

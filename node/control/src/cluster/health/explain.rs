@@ -273,6 +273,7 @@ impl Cluster {
             name: label(member),
             status,
             has_replica: phase == Some(PinPhase::Pinned),
+            has_unassigned_damage: monitor.report_of(peer).has_unassigned_damage,
             is_known: progress.is_known,
             since,
             failed: progress.failed.unwrap_or(0),

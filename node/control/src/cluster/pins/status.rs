@@ -294,7 +294,7 @@ impl StatusView {
             let (status, attempt) = show(column);
             let error = match attempt {
                 _ if status == TrackerStatus::Pinned && column.has_unassigned_damage => {
-                    "the peer has found damage, and has yet to check all of its copies".into()
+                    format!("the peer {}", crate::causes::UNASSIGNED_DAMAGE)
                 }
                 Some(attempt) if self.shows_error(status, attempt) => attempt.error.clone(),
                 Some(_) => String::new(),

@@ -64,6 +64,8 @@ pub(super) struct HolderFacts {
     pub(super) status: ReplicaStatus,
     /// Whether the last known status is a complete replica.
     pub(super) has_replica: bool,
+    /// Whether the peer knows of a bad block, but not yet of all of its pins.
+    pub(super) has_unassigned_damage: bool,
     /// Whether the status table of the peer is known.
     pub(super) is_known: bool,
     /// Start of the status.
@@ -392,7 +394,18 @@ fn no_block(failed: &[&HolderFacts], provide: Step) -> Texts {
 
 /// Returns the first cause that applies, with a step that works in the state of the cluster.
 pub(super) fn explain(facts: &Facts) -> Explained {
-    let (cause, message, step) = first_cause(facts);
+    let (cause, mut message, mut step) = first_cause(facts);
+    let mut holders = facts.holders.iter();
+    if let Some(holder) = holders.find(|it| it.has_replica && it.has_unassigned_damage) {
+        message = format!(
+            "{message}, but {} {}",
+            holder.name,
+            causes::UNASSIGNED_DAMAGE
+        );
+        if cause == PinCause::Replicated {
+            step = format!("check this pin: ipfs-cluster-ctl verify {}", facts.cid).into();
+        }
+    }
     let hint = match facts.quorum_lost() {
         None => step.to_string(),
         Some((_, _, restore)) => step
