@@ -30,7 +30,10 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{future::join_all, stream::BoxStream};
+use futures::{
+    future::{BoxFuture, join_all},
+    stream::BoxStream,
+};
 use indexmap::IndexMap;
 use ipfs_cluster_protocol::{
     api::{
@@ -364,8 +367,14 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     }
 
     /// Adds or ends the second pin that guards such a CID. Returns `false` if the node lacks the `wanted` pin.
+    ///
+    /// The node evaluates `wanted` last, while no other guard can begin.
     #[doc(hidden)]
-    async fn update_guard(&self, _cid: Cid, _wanted: Option<PinMode>) -> Result<bool, IpfsError> {
+    async fn update_guard(
+        &self,
+        _cid: Cid,
+        _wanted: BoxFuture<'_, Result<Option<PinMode>, IpfsError>>,
+    ) -> Result<bool, IpfsError> {
         Ok(true)
     }
 
@@ -390,6 +399,12 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
     /// Like [`Self::has_damage`], but the first check of a new or upgraded store does not count.
     #[doc(hidden)]
     fn has_found_damage(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the node is fetching corrupt blocks again. It reports damage only if that fails.
+    #[doc(hidden)]
+    fn replaces_blocks(&self) -> bool {
         false
     }
 

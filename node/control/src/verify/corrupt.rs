@@ -93,11 +93,7 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
                 cluster.ledger().set_block_whole(cid);
             }
             Ok(Ok(Some(BlockState::Missing))) => missing.push(cid),
-            Ok(Ok(_)) => {
-                suspects.set_kept(read_at);
-                // One block keeps the warning.
-                break;
-            }
+            Ok(Ok(_)) => suspects.set_kept(read_at),
             Ok(Err(IpfsError::Rejected(_))) => {}
             _ => break,
         }

@@ -87,9 +87,9 @@ impl CopyLedger {
         let (outdates_hashes, needs_pass) = match damage {
             Damage::Block(cid) => {
                 // With too many blocks, each pass would find the forgotten ones, and cause another one.
-                let at = now.filter(|_| !state.is_full());
-                let is_new = state.add_block(fingerprint(cid), at);
-                (is_new, at.filter(|_| is_new))
+                let has_room = !state.is_full();
+                let is_new = state.add_block(fingerprint(cid), now);
+                (is_new, now.filter(|_| is_new && has_room))
             }
             Damage::UnexpectedBlock(cid) => {
                 let block = fingerprint(cid);
@@ -125,8 +125,10 @@ impl CopyLedger {
     /// Returns whether a copy with the status `pinned` may contain a block that is known to be bad.
     pub(crate) fn has_unassigned_damage(&self, node: &dyn IpfsNode) -> bool {
         let (has_found, reports) = (node.has_found_damage(), *node.damage_reports().borrow());
+        let replaces_blocks = node.replaces_blocks();
         let state = self.damage.state.lock();
-        has_found && state.checked_reports < reports
+        replaces_blocks
+            || has_found && state.checked_reports < reports
             || state.is_full()
             || state.blocks.values().any(|it| it.unverified.is_some())
     }

@@ -404,6 +404,7 @@ pub(super) async fn run(
             }
             passes.update_last_verified();
             passes.report_repairs(cluster);
+            // A client that has just seen the damage must find the doubt in the status.
             cluster.report_damage();
             let (saved_suspects, additions) = suspects.snapshot();
             let saved = passes.with(|state| Saved {

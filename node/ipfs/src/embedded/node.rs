@@ -136,6 +136,10 @@ impl IpfsNode for Embedded {
         self.store.damage().is_found()
     }
 
+    fn replaces_blocks(&self) -> bool {
+        self.store.damage().has_corrupt()
+    }
+
     fn set_damage_checked(&self, reports: u64) {
         self.store.damage().set_checked(reports);
     }

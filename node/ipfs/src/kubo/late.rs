@@ -248,7 +248,7 @@ impl Kubo {
     pub(super) async fn follow_guard(
         &self,
         cid: Cid,
-        wanted: Option<PinMode>,
+        wanted: impl Future<Output = Result<Option<PinMode>, IpfsError>>,
     ) -> Result<bool, IpfsError> {
         let Some(late) = self.late_requests(cid) else {
             return Ok(true);
@@ -258,6 +258,7 @@ impl Kubo {
         let has_arrived = || late.unanswered(cid).is_some_and(|it| !it.may_arrive());
         let had_arrived = has_arrived();
         let found = self.stored_pin_mode(cid).await?;
+        let wanted = wanted.await?;
         let is_kept = wanted.is_none_or(|wanted| found.is_some_and(|mode| mode.covers(wanted)));
         let ends = is_kept && had_arrived && has_arrived();
         if ends || wanted.is_none() && found.is_none() {

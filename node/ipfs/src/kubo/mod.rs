@@ -25,7 +25,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
     pin::PinMode,
@@ -288,7 +288,11 @@ impl IpfsNode for Kubo {
         self.unanswered_cids()
     }
 
-    async fn update_guard(&self, cid: Cid, wanted: Option<PinMode>) -> Result<bool, IpfsError> {
+    async fn update_guard(
+        &self,
+        cid: Cid,
+        wanted: BoxFuture<'_, Result<Option<PinMode>, IpfsError>>,
+    ) -> Result<bool, IpfsError> {
         self.follow_guard(cid, wanted).await
     }
 

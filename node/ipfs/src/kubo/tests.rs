@@ -145,6 +145,7 @@ async fn guard_against_late_request_ends_after_an_hour_with_a_pin() {
     let node = start().await;
     let update = async |wanted, change: fn(&mut Vec<String>)| {
         change(&mut pins.lock().unwrap());
+        let wanted = Box::pin(std::future::ready(Ok(wanted)));
         let is_kept = node.update_guard(root, wanted).await.unwrap();
         (is_kept, pins.lock().unwrap().len())
     };

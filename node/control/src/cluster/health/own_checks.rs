@@ -17,11 +17,7 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{
-    cluster::{Cluster, ClusterError},
-    config::Config,
-    monitor::OwnProblem,
-};
+use crate::{cluster::Cluster, config::Config, monitor::OwnProblem};
 
 /// Minimum time without a response after which a store hangs.
 const HUNG_AFTER_MIN: Duration = Duration::from_secs(20);
@@ -183,12 +179,16 @@ impl Cluster {
         }
     }
 
-    async fn update_guard(&self, cid: Cid) -> Result<(), ClusterError> {
-        let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
-        let pin = pin.await?.filter(|pin| pin.is_held_by(&self.0.local_peer));
-        let wanted = pin.as_ref().map(|pin| pin.spec.mode);
+    async fn update_guard(&self, cid: Cid) -> Result<(), IpfsError> {
+        let held = || async {
+            let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
+            let pin = pin.await.map_err(|e| IpfsError::Rejected(e.to_string()))?;
+            Ok::<_, IpfsError>(pin.filter(|pin| pin.is_held_by(&self.0.local_peer)))
+        };
+        let wanted = Box::pin(async { Ok(held().await?.map(|pin| pin.spec.mode)) });
         if !self.0.ipfs.update_guard(cid, wanted).await?
-            && pin.is_some_and(|pin| self.own_phase(pin.seq) == Some(PinPhase::Pinned))
+            && let Some(pin) = held().await?
+            && self.own_phase(pin.seq) == Some(PinPhase::Pinned)
         {
             self.0.tracker.recover(cid).await;
         }

@@ -59,7 +59,12 @@ impl Damage {
     /// Returns whether unresolved damage has shown itself.
     pub(in super::super) fn is_found(&self) -> bool {
         let [checked, routine] = [&self.checked, &self.routine].map(|n| n.load(Ordering::Relaxed));
-        !self.corrupt.lock().is_empty() || *self.reports.borrow() > checked.max(routine)
+        self.has_corrupt() || *self.reports.borrow() > checked.max(routine)
+    }
+
+    /// Returns whether corrupt blocks wait for their replacement.
+    pub(in super::super) fn has_corrupt(&self) -> bool {
+        !self.corrupt.lock().is_empty()
     }
 
     /// Returns the number of requests for a check of all pins.

@@ -403,7 +403,9 @@ pub(super) fn explain(facts: &Facts) -> Explained {
             causes::UNASSIGNED_DAMAGE
         );
         if cause == PinCause::Replicated {
-            step = format!("check this pin: ipfs-cluster-ctl verify {}", facts.cid).into();
+            step =
+                "check this pin with `verify CID`, or all of them: ipfs-cluster-ctl verify --wait"
+                    .into();
         }
     }
     let hint = match facts.quorum_lost() {
