@@ -357,6 +357,8 @@ pub(crate) fn status_after_shared_damage() {
         assert!(status.contains(doubt), "{status}");
         let (_, explained, _) = peer.ctl(&["pin", "explain", &file]);
         assert!(explained.contains("peer1 has found damage"), "{explained}");
+        peer.wait_for_ctl(&["overview"], "again; it has found damage")
+            .await;
 
         assert_eq!(peer.ctl(&["pin", "rm", "--wait", &folder]).0, 0);
         assert_eq!(cluster.peers[0].stop().await, Some(0));

@@ -12,7 +12,12 @@ use ipfs_cluster_ipfs::{
     IpfsError, IpfsNode,
     integrity::{BlockEvent, BlockState},
 };
-use ipfs_cluster_protocol::{id::Cid, rpc::RpcRequest, state::query, time::Timestamp};
+use ipfs_cluster_protocol::{
+    id::Cid,
+    rpc::RpcRequest,
+    state::query,
+    time::{Timestamp, millis},
+};
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::{
     sync::mpsc,
@@ -24,6 +29,8 @@ use crate::cluster::Cluster;
 
 /// Interval and timeout of the checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Number of checks that together read all blocks.
+const TURNS: u64 = 8;
 /// Maximum number of blocks in a request to hash them.
 pub(super) const SEARCHED_BLOCKS_MAX: usize = 32;
 
@@ -38,6 +45,7 @@ pub(super) fn add(cluster: &Cluster, cid: Cid) -> bool {
     });
     if is_new {
         tracing::error!(%cid, "IPFS node has corrupt block");
+        // Kubo may have accepted the block for a new pin since a walk has found it.
         ledger.add_damage(Damage::Symptom(now));
         cluster.report_damage();
     }
@@ -85,7 +93,12 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
     if blocks.is_empty() {
         return;
     }
-    for cid in blocks {
+    let (turn, mut is_kept) = (wall_clock().0 / millis(CHECK_INTERVAL) % TURNS, false);
+    for (n, cid) in (0..).zip(blocks) {
+        // One block keeps the warning, so the others can take turns.
+        if is_kept && verified_at.is_none() && n % TURNS != turn {
+            continue;
+        }
         let read_at = wall_clock();
         match timeout(CHECK_INTERVAL, stored.read_large(&cid)).await {
             Ok(Ok(Some(BlockState::Whole(_)))) => {
@@ -93,7 +106,10 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
                 cluster.ledger().set_block_whole(cid);
             }
             Ok(Ok(Some(BlockState::Missing))) => missing.push(cid),
-            Ok(Ok(_)) => suspects.set_kept(read_at),
+            Ok(Ok(_)) => {
+                suspects.set_kept(read_at);
+                is_kept = true;
+            }
             Ok(Err(IpfsError::Rejected(_))) => {}
             _ => break,
         }

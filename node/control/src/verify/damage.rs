@@ -124,8 +124,9 @@ impl CopyLedger {
 
     /// Returns whether a copy with the status `pinned` may contain a block that is known to be bad.
     pub(crate) fn has_unassigned_damage(&self, node: &dyn IpfsNode) -> bool {
-        let (has_found, reports) = (node.has_found_damage(), *node.damage_reports().borrow());
+        // The node reports a lost block before it ends its replacement.
         let replaces_blocks = node.replaces_blocks();
+        let (has_found, reports) = (node.has_found_damage(), *node.damage_reports().borrow());
         let state = self.damage.state.lock();
         replaces_blocks
             || has_found && state.checked_reports < reports

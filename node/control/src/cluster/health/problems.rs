@@ -383,7 +383,10 @@ impl Detector<'_> {
         }
         if member.lost_pins > 0 {
             let pins = pin_count(member.lost_pins);
-            let message = format!("{name} lost content of {pins} and tries to fetch it again");
+            let mut message = format!("{name} lost content of {pins} and tries to fetch it again");
+            if member.report.has_unassigned_damage {
+                message = format!("{message}; it {}", causes::UNASSIGNED_DAMAGE);
+            }
             let hint = format!(
                 "check the disk of {name}, run `ipfs-cluster-ctl verify --wait` if this lasts, and list the pins: \
                  ipfs-cluster-ctl status --filter unexpectedly_unpinned"

@@ -80,7 +80,7 @@ impl Cluster {
         if worst.state == CopiesState::NotPinned {
             worst.state = CopiesState::Missing;
         }
-        if !worst.error.is_empty() {
+        if worst.state != CopiesState::Enough && !worst.error.is_empty() {
             worst.error = format!("part {}: {}", worst.cid, worst.error);
         }
         (worst.cid, worst.name) = (cid, name);

@@ -51,9 +51,14 @@ impl Cluster {
         let read = move |state: &dyn StateRead| query::pins_by_cid(state, &cids);
         let pins = self.read_state(read).await?;
         let parts = parts.into_iter().zip(pins);
-        let worst = parts.max_by_key(|(_, pin)| self.urgency(pin.as_ref()));
+        let mut doubted = self.members().await?;
+        doubted.retain(|member| self.0.monitor.report_of(&member.peer).has_unassigned_damage);
+        let is_doubted = |pin: &Pin| doubted.iter().any(|member| pin.is_held_by(&member.peer));
+        let worst =
+            parts.max_by_key(|(_, pin)| (self.urgency(pin.as_ref()), pin.iter().any(is_doubted)));
         let mut part = self.explain_pin(worst.map_or(list, |(cid, _)| cid)).await?;
-        if part.cause == PinCause::Replicated {
+        // A replicated part has a next step only after a doubt.
+        if part.cause == PinCause::Replicated && (part.hint.is_empty() || !is_listed) {
             if !is_listed {
                 (root.class, root.cause) = (None, PinCause::Unknown);
                 root.message = format!("the parts are unknown: failed to read shard list {list}");
