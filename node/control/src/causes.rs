@@ -37,6 +37,15 @@ pub(crate) const RESTORE_QUORUM: &str = "restore the quorum first";
 pub(crate) const UNASSIGNED_DAMAGE: &str =
     "has found damage, and has yet to check all of its copies";
 
+/// Next step after that doubt.
+pub(crate) const CHECK_COPIES: &str =
+    "check this pin with `verify CID`, or all of them: ipfs-cluster-ctl verify --wait";
+
+/// Adds that doubt to the explanation of a pin.
+pub(crate) fn with_doubt(message: &str, peer_name: &str) -> String {
+    format!("{message}, but {peer_name} {UNASSIGNED_DAMAGE}")
+}
+
 /// Alternative if a pin has no whole copy. Other pins may have its bad blocks.
 pub(crate) const REPAIR_BLOCKS: &str = "try a repair with `ipfs-cluster-ctl verify --wait`";
 /// Alternative if no peer has the content of a pin.

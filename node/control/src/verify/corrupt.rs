@@ -12,12 +12,7 @@ use ipfs_cluster_ipfs::{
     IpfsError, IpfsNode,
     integrity::{BlockEvent, BlockState},
 };
-use ipfs_cluster_protocol::{
-    id::Cid,
-    rpc::RpcRequest,
-    state::query,
-    time::{Timestamp, millis},
-};
+use ipfs_cluster_protocol::{id::Cid, rpc::RpcRequest, state::query, time::Timestamp};
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::{
     sync::mpsc,
@@ -86,17 +81,18 @@ impl Cluster {
     }
 }
 
-/// Checks the blocks, also at the end of a pass that has read all copies since `verified_at`.
-pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
+/// Checks the blocks of one turn. Without a turn, checks all of them at the end of a pass, which may have read all copies
+/// since `verified_at`.
+pub(super) async fn check(cluster: &Cluster, turn: Option<u64>, verified_at: Option<Timestamp>) {
     let (suspects, stored) = (&cluster.ledger().suspects, cluster.ipfs().stored_blocks());
     let (blocks, mut missing) = (suspects.blocks(), Vec::new());
     if blocks.is_empty() {
         return;
     }
-    let (turn, mut is_kept) = (wall_clock().0 / millis(CHECK_INTERVAL) % TURNS, false);
+    let mut is_kept = false;
     for (n, cid) in (0..).zip(blocks) {
         // One block keeps the warning, so the others can take turns.
-        if is_kept && verified_at.is_none() && n % TURNS != turn {
+        if is_kept && turn.is_some_and(|turn| n % TURNS != turn) {
             continue;
         }
         let read_at = wall_clock();
@@ -110,7 +106,7 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
                 suspects.set_kept(read_at);
                 is_kept = true;
             }
-            Ok(Err(IpfsError::Rejected(_))) => {}
+            Ok(Err(IpfsError::Rejected(_))) => is_kept = true,
             _ => break,
         }
     }
@@ -125,9 +121,9 @@ pub(super) async fn check(cluster: &Cluster, verified_at: Option<Timestamp>) {
 
 /// Repeats the check, and ends the delay of the repairs that have waited for a block. Never returns.
 pub(super) async fn follow(cluster: &Cluster) {
-    loop {
+    for turn in (0..TURNS).cycle() {
         sleep(CHECK_INTERVAL).await;
-        check(cluster, None).await;
+        check(cluster, Some(turn), None).await;
         let seqs = cluster.ledger().take_repairable();
         if !seqs.is_empty() {
             let pins = cluster.read_state(move |state| query::live_pins(state, &seqs));

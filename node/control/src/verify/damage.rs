@@ -127,8 +127,11 @@ impl CopyLedger {
         // The node reports a lost block before it ends its replacement.
         let replaces_blocks = node.replaces_blocks();
         let (has_found, reports) = (node.has_found_damage(), *node.damage_reports().borrow());
+        // With a corrupt block, Kubo also drops those that this peer does not know.
+        let has_dropped = matches!(self.suspects.first_block(), Some((_, true)));
         let state = self.damage.state.lock();
         replaces_blocks
+            || has_dropped
             || has_found && state.checked_reports < reports
             || state.is_full()
             || state.blocks.values().any(|it| it.unverified.is_some())

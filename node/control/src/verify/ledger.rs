@@ -284,7 +284,6 @@ impl CopyLedger {
     /// Ends the damage of a block.
     pub(super) fn set_block_whole(&self, cid: Cid) {
         if self.damage.forget_block(cid) {
-            self.suspects.remove_block(cid);
             let sets = &mut *self.sets.lock();
             let lost = sets.lost_blocks.iter();
             let waiting = lost.filter(|(_, block)| block.0.hash() == cid.0.hash());

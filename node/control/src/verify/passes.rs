@@ -432,7 +432,7 @@ pub(super) async fn run(
                 let (run, abort) = abortable(async move {
                     let has_read_all = pass.run(cluster, settings, rate).await;
                     let started_at = pass.record.lock().started_at;
-                    corrupt::check(cluster, has_read_all.then_some(started_at)).await;
+                    corrupt::check(cluster, None, has_read_all.then_some(started_at)).await;
                     passes.finish(cluster, &pass, has_read_all);
                 });
                 entry.abort = Some(abort);

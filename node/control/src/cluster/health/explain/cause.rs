@@ -397,15 +397,9 @@ pub(super) fn explain(facts: &Facts) -> Explained {
     let (cause, mut message, mut step) = first_cause(facts);
     let mut holders = facts.holders.iter();
     if let Some(holder) = holders.find(|it| it.has_replica && it.has_unassigned_damage) {
-        message = format!(
-            "{message}, but {} {}",
-            holder.name,
-            causes::UNASSIGNED_DAMAGE
-        );
+        message = causes::with_doubt(&message, &holder.name);
         if cause == PinCause::Replicated {
-            step =
-                "check this pin with `verify CID`, or all of them: ipfs-cluster-ctl verify --wait"
-                    .into();
+            step = causes::CHECK_COPIES.into();
         }
     }
     let hint = match facts.quorum_lost() {

@@ -12,7 +12,7 @@ use ipfs_cluster_protocol::{
 
 use super::PEERS_TIMEOUT;
 use crate::{
-    causes::restore_content,
+    causes::{CHECK_COPIES, restore_content, with_doubt},
     cluster::{Cluster, ClusterError, add::sharded::read_shard_list},
 };
 
@@ -50,19 +50,24 @@ impl Cluster {
         let cids = parts.clone();
         let read = move |state: &dyn StateRead| query::pins_by_cid(state, &cids);
         let pins = self.read_state(read).await?;
+        let doubted = self.members().await?.into_iter().find(|member| {
+            self.0.monitor.report_of(&member.peer).has_unassigned_damage
+                && pins
+                    .iter()
+                    .flatten()
+                    .any(|pin| pin.is_held_by(&member.peer))
+        });
         let parts = parts.into_iter().zip(pins);
-        let mut doubted = self.members().await?;
-        doubted.retain(|member| self.0.monitor.report_of(&member.peer).has_unassigned_damage);
-        let is_doubted = |pin: &Pin| doubted.iter().any(|member| pin.is_held_by(&member.peer));
-        let worst =
-            parts.max_by_key(|(_, pin)| (self.urgency(pin.as_ref()), pin.iter().any(is_doubted)));
+        let worst = parts.max_by_key(|(_, pin)| self.urgency(pin.as_ref()));
         let mut part = self.explain_pin(worst.map_or(list, |(cid, _)| cid)).await?;
-        // A replicated part has a next step only after a doubt.
-        if part.cause == PinCause::Replicated && (part.hint.is_empty() || !is_listed) {
+        if part.cause == PinCause::Replicated {
             if !is_listed {
                 (root.class, root.cause) = (None, PinCause::Unknown);
                 root.message = format!("the parts are unknown: failed to read shard list {list}");
                 "retry in a few seconds, or use another peer".clone_into(&mut root.hint);
+            } else if let Some(member) = doubted {
+                root.message = with_doubt(&root.message, &super::label(&member));
+                CHECK_COPIES.clone_into(&mut root.hint);
             }
             return Ok(root);
         }
