@@ -313,8 +313,12 @@ impl CommandContext {
                 return Ok(ExitReason::ProblemFound);
             } else if moved_at.elapsed() >= STUCK_TIMEOUT {
                 progress.finish();
+                let repair = match has_damage(&overview) {
+                    true => "repair the damaged copies with `ipfs-cluster-ctl verify --wait`, ",
+                    false => "",
+                };
                 eprintln!(
-                    "{}\nnext: add a peer, free space, or lower their minimum factor",
+                    "{}\nnext: {repair}add a peer, free space, or lower their minimum factor",
                     drain_progress(left)
                 );
                 return Ok(ExitReason::ProblemFound);
@@ -443,6 +447,10 @@ impl Drop for ProgressOutput {
     }
 }
 
+fn has_damage(overview: &Overview) -> bool {
+    (overview.problems.iter()).any(|p| p.code == ProblemCode::ContentLost)
+}
+
 /// Returns the end of the progress line of a drain.
 fn cause_of_delay(
     overview: &Overview,
@@ -452,7 +460,6 @@ fn cause_of_delay(
 ) -> &'static str {
     let is_down =
         (overview.peers.iter()).any(|peer| peer.id == *id && peer.state.contains(&PeerState::Down));
-    let has_damage = (overview.problems.iter()).any(|p| p.code == ProblemCode::ContentLost);
     match (is_down, left.pins) {
         (true, _) if matches!(goal, DrainGoal::Removed) => {
             "; the peer is down, and may have last copies of pins or of the trash; start it, or use --no-drain if its disk is lost"
@@ -460,7 +467,7 @@ fn cause_of_delay(
         (true, _) => {
             "; the peer is down, and may have last copies of pins or of the trash; start it to end sooner"
         }
-        _ if has_damage && left.seconds.is_none() => {
+        _ if has_damage(overview) && left.seconds.is_none() => {
             "; a damaged copy can delay this; repair it with `ipfs-cluster-ctl verify --wait`"
         }
         (false, 0) => "; the leader checks the copies on the other peers",

@@ -18,6 +18,7 @@ use std::{
     sync::Arc,
 };
 
+use ipfs_cluster_consensus::storage::DataDir;
 use ipfs_cluster_control::config::{
     Config, EmbeddedIpfs, IpfsConnector, source,
     switch::{self, KUBO_CONFIG_FILE},
@@ -134,7 +135,10 @@ impl CommandContext {
             request: http.ipfs_request_timeout,
             ..KuboTimeouts::default()
         };
-        Ok(Kubo::new(http.node_multiaddress, &self.env, timeouts))
+        let kubo = Kubo::new(http.node_multiaddress, &self.env, timeouts);
+        // The file names the guards, which nobody would end on the new node.
+        let data_dir = self.config_dir.join(DataDir::NAME);
+        Ok(kubo.with_request_file(&data_dir, &self.env).await)
     }
 
     /// Opens the store with a node that has no connections.

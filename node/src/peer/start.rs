@@ -576,10 +576,9 @@ impl LocalIpfs {
                     gc: h.repogc_timeout,
                 };
                 let kubo = Kubo::new(h.node_multiaddress.clone(), env, timeouts);
-                let requests = data_dir.path().join("kubo-requests");
                 let kubo = kubo
                     .with_denylist(denylist)
-                    .with_request_file(requests, env)
+                    .with_request_file(data_dir.path(), env)
                     .await;
                 let calls = Some(kubo.request_durations().clone());
                 let node: SharedIpfs = Arc::new(kubo);

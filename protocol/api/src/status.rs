@@ -36,7 +36,7 @@ pub enum TrackerStatus {
     Unpinning = 64,
     /// The CID is not pinned in the cluster.
     Unpinned = 128,
-    /// Other peers store the content.
+    /// Other peers store the content. As in Go IPFS Cluster, `status CID` also shows this for the root of sharded content; use `pin explain` for that.
     Remote = 256,
     /// The pin waits for a worker.
     PinQueued = 512,

@@ -2,7 +2,10 @@
 
 use std::{future::ready, sync::Arc, time::Duration};
 
+use futures::StreamExt;
 use ipfs_cluster_ipfs::IpfsNode;
+use ipfs_cluster_protocol::pin::PinMode;
+use ipfs_cluster_runtime::env::real;
 use ipfs_cluster_tests::{Cluster, Setup, http, random_bytes, run_test, wait_until};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, copy},
@@ -67,6 +70,11 @@ pub(crate) fn collect_after_late_request() {
             }
             let peer = &cluster.peers[0];
             assert_eq!(peer.ctl(&["pin", "add", "--wait", &cid]).0, 0);
+            // `replace-kubo` leaves the guard behind.
+            let (state, env) = (peer.dir.join("state"), real::env());
+            let client = kubo.client().with_request_file(&state, &env).await;
+            let pins = client.named_pins(PinMode::Recursive).await.unwrap();
+            assert_eq!(pins.count().await, 1);
 
             if command == "pin/rm" {
                 let mut late = TcpStream::connect(("127.0.0.1", kubo.api_port()))

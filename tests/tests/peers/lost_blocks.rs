@@ -9,7 +9,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use ipfs_cluster_tests::{
-    Cluster, Peer, Setup, binary::run_ctl, corrupt::flip_stored_bit, random_bytes, run_test,
+    Cluster, Peer, Setup, binary::run_ctl, corrupt::flip_stored_bit, http, random_bytes, run_test,
     wait_until,
 };
 use tokio::{
@@ -350,13 +350,16 @@ pub(crate) fn status_after_shared_damage() {
         for cid in [&whole, &folder, &file] {
             pin_on(peer, cid, &["--wait"]);
         }
+        let sharded = http::add(peer.rest_port(), "shard=true", &random_bytes(400_000)).await;
         delete_block_file(&kubo, &data[300_000..300_032]);
         assert_eq!(peer.ctl(&["verify", &folder]).0, 4);
         let doubt = "PINNED: the peer has found damage";
         let (_, status, _) = peer.ctl(&["status", &file]);
         assert!(status.contains(doubt), "{status}");
-        let (_, explained, _) = peer.ctl(&["pin", "explain", &file]);
-        assert!(explained.contains("peer1 has found damage"), "{explained}");
+        for cid in [&file, &sharded] {
+            peer.wait_for_ctl(&["pin", "explain", cid], "but peer1 has found damage")
+                .await;
+        }
         peer.wait_for_ctl(&["overview"], "again; it has found damage")
             .await;
 

@@ -3,14 +3,15 @@
 //! Kubo keeps such a block, and does not know its pins. Its first report therefore schedules a pass, also during another
 //! one. So does its absence, because `ipfs repo verify --drop` also deletes the blocks that the peer does not know.
 //!
-//! **Invariant:** the overview warns until the block is whole, or until it is gone and a later pass has read
-//! all copies.
+//! **Invariant:** the overview warns until the block is whole. If a check has found it gone, it warns until a later
+//! pass has read all copies.
 
 use std::time::Duration;
 
 use ipfs_cluster_ipfs::{
     IpfsError, IpfsNode,
     integrity::{BlockEvent, BlockState},
+    kubo::only_kubo_reads,
 };
 use ipfs_cluster_protocol::{id::Cid, rpc::RpcRequest, state::query, time::Timestamp};
 use ipfs_cluster_runtime::env::wall_clock;
@@ -106,12 +107,17 @@ pub(super) async fn check(cluster: &Cluster, turn: Option<u64>, verified_at: Opt
                 suspects.set_kept(read_at);
                 is_kept = true;
             }
-            Ok(Err(IpfsError::Rejected(_))) => is_kept = true,
+            Ok(Err(refusal @ IpfsError::Rejected(_))) => {
+                if only_kubo_reads(&refusal) {
+                    suspects.set_kept(read_at);
+                }
+                is_kept = true;
+            }
             _ => break,
         }
     }
     if let Some(since) = suspects.set_missing(&missing) {
-        cluster.ledger().add_damage(Damage::Symptom(since));
+        cluster.ledger().add_damage(Damage::Dropped(since));
     }
     if let Some(started_at) = verified_at {
         suspects.set_verified(started_at, wall_clock());

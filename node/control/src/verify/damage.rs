@@ -16,8 +16,9 @@ use super::CopyLedger;
 
 /// Maximum number of known bad blocks. A further one replaces the oldest, which then counts as new again.
 const BLOCKS_MAX: usize = 16_384;
-/// Fingerprint that stands for a block without a name.
+/// Fingerprints that stand for blocks without a name.
 const UNNAMED_BLOCK: u64 = 0;
+const DROPPED_BLOCKS: u64 = 1;
 
 /// Finding of this peer. A pass covers it if it starts after the finding, or at the given time.
 #[derive(Debug, Clone, Copy)]
@@ -28,6 +29,8 @@ pub(super) enum Damage {
     UnexpectedBlock(Cid),
     /// Kubo lacks a block of some pin.
     UnnamedBlock,
+    /// Kubo has dropped the known corrupt blocks since this time, and with them all unknown ones.
+    Dropped(Timestamp),
     /// A block is corrupt, and its pins are searched for in another way: the embedded node reports a gap, and
     /// [`super::corrupt`] follows a block of Kubo.
     FollowedBlock(Cid),
@@ -108,6 +111,11 @@ impl CopyLedger {
                 state.add_block(UNNAMED_BLOCK, now);
                 (true, now)
             }
+            Damage::Dropped(since) => {
+                state.blocks.remove(&DROPPED_BLOCKS);
+                state.add_block(DROPPED_BLOCKS, Some(since));
+                (false, Some(since))
+            }
             Damage::FollowedBlock(cid) => (state.add_block(fingerprint(cid), None), None),
             Damage::Copies => (true, None),
             Damage::Symptom(at) => (false, Some(at)),
@@ -122,16 +130,13 @@ impl CopyLedger {
         }
     }
 
-    /// Returns whether a copy with the status `pinned` may contain a block that is known to be bad.
+    /// Returns whether a copy with the status `pinned` may contain damage that this peer has found.
     pub(crate) fn has_unassigned_damage(&self, node: &dyn IpfsNode) -> bool {
         // The node reports a lost block before it ends its replacement.
         let replaces_blocks = node.replaces_blocks();
         let (has_found, reports) = (node.has_found_damage(), *node.damage_reports().borrow());
-        // With a corrupt block, Kubo also drops those that this peer does not know.
-        let has_dropped = matches!(self.suspects.first_block(), Some((_, true)));
         let state = self.damage.state.lock();
         replaces_blocks
-            || has_dropped
             || has_found && state.checked_reports < reports
             || state.is_full()
             || state.blocks.values().any(|it| it.unverified.is_some())

@@ -1,6 +1,6 @@
 //! Reads everything that a Kubo node keeps, so that another node can replace it.
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -74,7 +74,7 @@ struct KeyEntry {
 }
 
 impl Kubo {
-    /// Lists the pins of one mode with their names. Kubo may delay new pins until the list ends.
+    /// Lists the pins of one mode with their names, apart from known guards. Kubo may delay new pins until the list ends.
     pub async fn named_pins(&self, mode: PinMode) -> Result<IpfsStream<NodePinRequest>, IpfsError> {
         let timeout = self.timeouts.request;
         let mut command = Command::new("pin/ls")
@@ -96,7 +96,11 @@ impl Kubo {
             let pins = pins.map(move |(cid, mode)| Ok(NodePinRequest::new(cid, mode, &name)));
             Ok(Some((stream::iter(pins), lines)))
         });
-        Ok(pages.try_flatten().boxed())
+        let guards = self.guard_pins();
+        let pins = pages.try_flatten();
+        Ok(pins
+            .try_filter(move |pin| ready(!guards.contains(&pin.cid)))
+            .boxed())
     }
 
     /// Returns the name of a pin, or `None` without a pin of this mode. Old nodes report an empty name.

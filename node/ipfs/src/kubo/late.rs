@@ -9,7 +9,12 @@
 //! after each start. The guard of a wanted CID ends only while Kubo has its pin. This holds for [`CIDS_MAX`] CIDs,
 //! as long as the file and Kubo accept writes.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use hashlink::LinkedHashMap;
 use ipfs_cluster_protocol::{content::Block, id::Cid, pin::PinMode};
@@ -25,6 +30,8 @@ use super::{
 };
 use crate::IpfsError;
 
+/// Name of the file in the data directory.
+const FILE_NAME: &str = "kubo-requests";
 /// Time in which a request may still arrive. TCP gives up after about 15 minutes.
 const DELAY_MAX: Duration = Duration::from_secs(3600);
 /// Maximum number of CIDs without a response. An outage adds one for each concurrent pin.
@@ -146,10 +153,11 @@ impl Unanswered {
 }
 
 impl Kubo {
-    /// Protects the pins against late requests, also those of an earlier client with this file.
+    /// Protects the pins against late requests, also those of an earlier client with this directory.
     #[doc(hidden)]
-    pub async fn with_request_file(self, path: PathBuf, env: &Env) -> Self {
-        let (file, saved) = SavedFile::<Vec<_>>::open(path, "kubo-requests", env).await;
+    pub async fn with_request_file(self, data_dir: &Path, env: &Env) -> Self {
+        let (file, saved) =
+            SavedFile::<Vec<_>>::open(data_dir.join(FILE_NAME), FILE_NAME, env).await;
         let mut state = State::default();
         for (cid, guards) in saved {
             state.add_unanswered(cid, guards);
@@ -196,6 +204,18 @@ impl Kubo {
     pub(super) fn unanswered_cids(&self) -> Vec<Cid> {
         let cids = |late: &LateRequests| late.state.lock().unanswered.keys().copied().collect();
         self.late.as_deref().map_or_else(Vec::new, cids)
+    }
+
+    /// Returns the CIDs of the guards that may exist.
+    pub(super) fn guard_pins(&self) -> BTreeSet<Cid> {
+        let mut pins = BTreeSet::new();
+        if let Some(late) = &self.late {
+            for (cid, Unanswered { guards, .. }) in &late.state.lock().unanswered {
+                let guards = guards.current.iter().chain(&guards.ended);
+                pins.extend(guards.map(|guard| guard.block(*cid).cid));
+            }
+        }
+        pins
     }
 
     /// Returns the mode of a pin, after adding its guard if it needs one.

@@ -138,7 +138,7 @@ async fn guard_against_late_request_ends_after_an_hour_with_a_pin() {
         plain(200, &format!("{body}\n"))
     });
     let (dir, env) = (tempfile::tempdir().unwrap(), real::env());
-    let start = || kubo(&server).with_request_file(dir.path().join("requests"), &env);
+    let start = || kubo(&server).with_request_file(dir.path(), &env);
     let (root, mode) = (cid(ROOT), Some(PinMode::Recursive));
     assert!(start().await.unpin(root).await.is_err());
     assert_eq!(start().await.pin_mode(root).await, Ok(mode));

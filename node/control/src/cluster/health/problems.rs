@@ -522,7 +522,8 @@ impl Detector<'_> {
                 "{} {lack} replicas, and no peer can store {it}",
                 pin_count(repair.stuck)
             );
-            let cause = Finding::new(message, causes::MAKE_ROOM);
+            // The repair restores the former number of copies, up to the maximum.
+            let cause = Finding::new(message, format!("{} and the maximum", causes::MAKE_ROOM));
             self.add_general(ProblemCode::NoTarget, Severity::Warning, cause);
         }
         let waiting = format!("{} waiting", pins_are(repair.urgent));

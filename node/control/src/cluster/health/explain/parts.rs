@@ -6,13 +6,13 @@ use ipfs_cluster_protocol::{
         overview::ReplicaClass,
     },
     id::Cid,
-    pin::{Pin, PinType},
+    pin::{Pin, PinPhase, PinType},
     state::{StateRead, query},
 };
 
 use super::PEERS_TIMEOUT;
 use crate::{
-    causes::{CHECK_COPIES, restore_content, with_doubt},
+    causes::{CHECK_COPIES, UNASSIGNED_DAMAGE, restore_content, with_doubt},
     cluster::{Cluster, ClusterError, add::sharded::read_shard_list},
 };
 
@@ -55,7 +55,7 @@ impl Cluster {
                 && pins
                     .iter()
                     .flatten()
-                    .any(|pin| pin.is_held_by(&member.peer))
+                    .any(|pin| self.shown_phase(pin, &member.peer) == Some(PinPhase::Pinned))
         });
         let parts = parts.into_iter().zip(pins);
         let worst = parts.max_by_key(|(_, pin)| self.urgency(pin.as_ref()));
@@ -70,6 +70,9 @@ impl Cluster {
                 CHECK_COPIES.clone_into(&mut root.hint);
             }
             return Ok(root);
+        }
+        if let Some(member) = doubted.filter(|_| !part.message.contains(UNASSIGNED_DAMAGE)) {
+            part.message = with_doubt(&part.message, &super::label(&member));
         }
         if part.cause == PinCause::NotPinned {
             part.class = Some(ReplicaClass::Unavailable);
