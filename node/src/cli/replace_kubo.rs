@@ -136,7 +136,7 @@ impl CommandContext {
             ..KuboTimeouts::default()
         };
         let kubo = Kubo::new(http.node_multiaddress, &self.env, timeouts);
-        // The file names the guards, which nobody would end on the new node.
+        // The file names the guards, which the peer would never end on the new node.
         let data_dir = self.config_dir.join(DataDir::NAME);
         Ok(kubo.with_request_file(&data_dir, &self.env).await)
     }

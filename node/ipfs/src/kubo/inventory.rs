@@ -103,6 +103,15 @@ impl Kubo {
             .boxed())
     }
 
+    /// Returns the mode with which [`Self::named_pins`] lists a CID. Adds no guard.
+    #[doc(hidden)]
+    pub async fn listed_pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
+        match self.guard_pins().contains(&cid) {
+            true => Ok(None),
+            false => self.stored_pin_mode(cid).await,
+        }
+    }
+
     /// Returns the name of a pin, or `None` without a pin of this mode. Old nodes report an empty name.
     pub async fn name_of_pin(&self, cid: Cid, mode: PinMode) -> Result<Option<String>, IpfsError> {
         self.pin_name(cid, mode, self.supports_pin_names().await)

@@ -122,7 +122,7 @@ impl Transfer<'_> {
             let is_kept = Some(cid) == list.summary.mutable_root
                 || self
                     .kubo
-                    .pin_mode(cid)
+                    .listed_pin_mode(cid)
                     .await
                     .map_err(kubo_failed)?
                     .is_some();

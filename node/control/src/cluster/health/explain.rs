@@ -238,6 +238,15 @@ impl Cluster {
         tables.read(|tables| Some(tables.status(peer, pin.seq, pin.rev)?.0))
     }
 
+    /// Returns whether the last known status of a holder is a copy, which may contain damage that it has found.
+    fn is_doubted(&self, pin: &Pin, peer: &PeerId) -> bool {
+        let tables = &self.0.tables;
+        pin.is_held_by(peer)
+            && tables.read(|tables| Some(tables.status(peer, pin.seq, Rev(0))?.0))
+                == Some(PinPhase::Pinned)
+            && self.0.monitor.report_of(peer).has_unassigned_damage
+    }
+
     fn explain_holder(
         &self,
         pin: &Pin,
@@ -273,7 +282,7 @@ impl Cluster {
             name: label(member),
             status,
             has_replica: phase == Some(PinPhase::Pinned),
-            has_unassigned_damage: monitor.report_of(peer).has_unassigned_damage,
+            is_doubted: self.is_doubted(pin, peer),
             is_known: progress.is_known,
             since,
             failed: progress.failed.unwrap_or(0),

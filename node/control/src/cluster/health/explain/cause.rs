@@ -64,8 +64,8 @@ pub(super) struct HolderFacts {
     pub(super) status: ReplicaStatus,
     /// Whether the last known status is a complete replica.
     pub(super) has_replica: bool,
-    /// Whether the peer knows of a bad block, but not yet of all of its pins.
-    pub(super) has_unassigned_damage: bool,
+    /// Whether the copy may contain damage that the peer has found.
+    pub(super) is_doubted: bool,
     /// Whether the status table of the peer is known.
     pub(super) is_known: bool,
     /// Start of the status.
@@ -396,7 +396,7 @@ fn no_block(failed: &[&HolderFacts], provide: Step) -> Texts {
 pub(super) fn explain(facts: &Facts) -> Explained {
     let (cause, mut message, mut step) = first_cause(facts);
     let mut holders = facts.holders.iter();
-    if let Some(holder) = holders.find(|it| it.has_replica && it.has_unassigned_damage) {
+    if let Some(holder) = holders.find(|it| it.is_doubted) {
         message = causes::with_doubt(&message, &holder.name);
         if cause == PinCause::Replicated {
             step = causes::CHECK_COPIES.into();

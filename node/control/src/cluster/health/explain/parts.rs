@@ -6,7 +6,7 @@ use ipfs_cluster_protocol::{
         overview::ReplicaClass,
     },
     id::Cid,
-    pin::{Pin, PinPhase, PinType},
+    pin::{Pin, PinType},
     state::{StateRead, query},
 };
 
@@ -50,12 +50,11 @@ impl Cluster {
         let cids = parts.clone();
         let read = move |state: &dyn StateRead| query::pins_by_cid(state, &cids);
         let pins = self.read_state(read).await?;
-        let doubted = self.members().await?.into_iter().find(|member| {
-            self.0.monitor.report_of(&member.peer).has_unassigned_damage
-                && pins
-                    .iter()
-                    .flatten()
-                    .any(|pin| self.shown_phase(pin, &member.peer) == Some(PinPhase::Pinned))
+        let mut members = self.members().await?.into_iter();
+        let doubted = members.find(|it| {
+            pins.iter()
+                .flatten()
+                .any(|pin| self.is_doubted(pin, &it.peer))
         });
         let parts = parts.into_iter().zip(pins);
         let worst = parts.max_by_key(|(_, pin)| self.urgency(pin.as_ref()));

@@ -11,7 +11,7 @@ fn holder(n: u8, status: ReplicaStatus) -> HolderFacts {
         name: format!("peer{n}"),
         status,
         has_replica: status == Pinned,
-        has_unassigned_damage: false,
+        is_doubted: false,
         is_known: true,
         since: Some(Timestamp(NOW.0 - 252_000)),
         failed: 0,
