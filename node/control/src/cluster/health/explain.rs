@@ -238,13 +238,15 @@ impl Cluster {
         tables.read(|tables| Some(tables.status(peer, pin.seq, pin.rev)?.0))
     }
 
-    /// Returns whether the last known status of a holder is a copy, which may contain damage that it has found.
-    fn is_doubted(&self, pin: &Pin, peer: &PeerId) -> bool {
+    /// Like [`Self::shown_phase`], also if the pin has changed since.
+    fn last_phase(&self, pin: &Pin, peer: &PeerId) -> Option<PinPhase> {
         let tables = &self.0.tables;
-        pin.is_held_by(peer)
-            && tables.read(|tables| Some(tables.status(peer, pin.seq, Rev(0))?.0))
-                == Some(PinPhase::Pinned)
-            && self.0.monitor.report_of(peer).has_unassigned_damage
+        tables.read(|tables| Some(tables.status(peer, pin.seq, Rev(0))?.0))
+    }
+
+    /// Returns whether a holder with this phase has a copy, which may contain damage that it has found.
+    fn is_doubted(&self, peer: &PeerId, phase: Option<PinPhase>) -> bool {
+        phase == Some(PinPhase::Pinned) && self.0.monitor.report_of(peer).has_unassigned_damage
     }
 
     fn explain_holder(
@@ -272,17 +274,15 @@ impl Cluster {
         let blocks = progress.response.as_ref().map(|known| known.blocks);
         let error = ipfs_error.or(progress.error);
         // A peer that is down never reports on later changes of the pin, such as those of the repair.
-        let last_phase = || {
-            self.0
-                .tables
-                .read(|tables| Some(tables.status(peer, pin.seq, Rev(0))?.0))
+        let phase = match is_up {
+            true => progress.phase,
+            false => self.last_phase(pin, peer),
         };
-        let phase = if is_up { progress.phase } else { last_phase() };
         let facts = HolderFacts {
             name: label(member),
             status,
             has_replica: phase == Some(PinPhase::Pinned),
-            is_doubted: self.is_doubted(pin, peer),
+            is_doubted: self.is_doubted(peer, phase),
             is_known: progress.is_known,
             since,
             failed: progress.failed.unwrap_or(0),

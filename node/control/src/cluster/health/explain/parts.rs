@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
     state::{StateRead, query},
 };
 
-use super::PEERS_TIMEOUT;
+use super::{Member, PEERS_TIMEOUT};
 use crate::{
     causes::{CHECK_COPIES, UNASSIGNED_DAMAGE, restore_content, with_doubt},
     cluster::{Cluster, ClusterError, add::sharded::read_shard_list},
@@ -51,10 +51,9 @@ impl Cluster {
         let read = move |state: &dyn StateRead| query::pins_by_cid(state, &cids);
         let pins = self.read_state(read).await?;
         let mut members = self.members().await?.into_iter();
-        let doubted = members.find(|it| {
-            pins.iter()
-                .flatten()
-                .any(|pin| self.is_doubted(pin, &it.peer))
+        let doubted = members.find(|Member { peer, .. }| {
+            let mut held = pins.iter().flatten().filter(|pin| pin.is_held_by(peer));
+            held.any(|pin| self.is_doubted(peer, self.last_phase(pin, peer)))
         });
         let parts = parts.into_iter().zip(pins);
         let worst = parts.max_by_key(|(_, pin)| self.urgency(pin.as_ref()));
