@@ -74,7 +74,8 @@ pub(crate) fn collect_after_late_request() {
             let (state, env) = (peer.dir.join("state"), real::env());
             let client = kubo.client().with_request_file(&state, &env).await;
             let pins = client.named_pins(PinMode::Recursive).await.unwrap();
-            assert_eq!(pins.count().await, 1);
+            let all = kubo.run(&["pin", "ls", "--type=recursive"]);
+            assert_eq!(pins.count().await + 1, all.lines().count(), "{all}");
 
             if command == "pin/rm" {
                 let mut late = TcpStream::connect(("127.0.0.1", kubo.api_port()))

@@ -66,6 +66,10 @@ impl Cluster {
             } else if let Some(member) = doubted {
                 root.message = with_doubt(&root.message, &super::label(&member));
                 CHECK_COPIES.clone_into(&mut root.hint);
+            } else if part.message.contains(UNASSIGNED_DAMAGE) {
+                // The holder has answered before its table shows a copy.
+                root.message = format!("part {}: {}", part.cid, part.message);
+                root.hint = part.hint;
             }
             return Ok(root);
         }
