@@ -201,11 +201,13 @@ impl CommandContext {
 fn check_complete(incomplete: u64, lacking: u64) -> Result<(), CommandError> {
     let step = match (incomplete, lacking) {
         (0, 0) => return Ok(()),
-        (0, _) => "check that Kubo uses its usual repository, and let the peer fetch or unpin them",
+        (0, _) => {
+            "check that Kubo uses its usual repository, and run the peer until it has pinned them again, or unpin them"
+        }
         _ => "run `ipfs-cluster-ctl verify CID` to repair such a pin or unpin it",
     };
     Err(failed(format_args!(
-        "some pins are incomplete, so the peer still uses Kubo; {step}, then repeat this command; \
+        "some pins are incomplete or missing in Kubo, so the peer still uses Kubo; {step}, then repeat this command; \
          --force switches a stopped peer without these pins"
     )))
 }

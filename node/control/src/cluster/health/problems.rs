@@ -523,7 +523,13 @@ impl Detector<'_> {
                 pin_count(repair.stuck)
             );
             // The repair restores the former number of copies, up to the maximum.
-            let cause = Finding::new(message, format!("{} and the maximum", causes::MAKE_ROOM));
+            let mut hint = "add a peer, free space, or lower the maximum factor, and a higher minimum, with `pin set`; \
+                            find such a pin: ipfs-cluster-ctl health alerts"
+                .to_owned();
+            if situation.members.iter().any(|member| member.lost_pins > 0) {
+                hint = format!("{}; otherwise {hint}", causes::REPAIR_BLOCKS);
+            }
+            let cause = Finding::new(message, hint);
             self.add_general(ProblemCode::NoTarget, Severity::Warning, cause);
         }
         let waiting = format!("{} waiting", pins_are(repair.urgent));
