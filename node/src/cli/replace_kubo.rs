@@ -202,7 +202,7 @@ fn check_complete(incomplete: u64, lacking: u64) -> Result<(), CommandError> {
     let step = match (incomplete, lacking) {
         (0, 0) => return Ok(()),
         (0, _) => {
-            "check that Kubo uses its usual repository, and run the peer until it has pinned them again, or unpin them"
+            "check that Kubo uses its usual repository, and run the peer until it has pinned them, or unpin them"
         }
         _ => "run `ipfs-cluster-ctl verify CID` to repair such a pin or unpin it",
     };

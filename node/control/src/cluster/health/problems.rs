@@ -507,6 +507,11 @@ impl Detector<'_> {
         self.add(code, Severity::Warning, peer, since, cause);
     }
 
+    fn has_lost_pins(&self) -> bool {
+        let mut members = self.situation.members.iter();
+        members.any(|member| member.lost_pins > 0)
+    }
+
     fn check_repair(&mut self) {
         let situation = self.situation;
         let is_current = |report: &&RepairReport| situation.has_quorum && report.leader.is_some();
@@ -523,10 +528,10 @@ impl Detector<'_> {
                 pin_count(repair.stuck)
             );
             // The repair restores the former number of copies, up to the maximum.
-            let mut hint = "add a peer, free space, or lower the maximum factor, and a higher minimum, with `pin set`; \
+            let mut hint = "add a peer, free space, or lower the maximum factor (and the minimum if that is higher) with `pin set`; \
                             find such a pin: ipfs-cluster-ctl health alerts"
                 .to_owned();
-            if situation.members.iter().any(|member| member.lost_pins > 0) {
+            if self.has_lost_pins() {
                 hint = format!("{}; otherwise {hint}", causes::REPAIR_BLOCKS);
             }
             let cause = Finding::new(message, hint);

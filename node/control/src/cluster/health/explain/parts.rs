@@ -6,7 +6,7 @@ use ipfs_cluster_protocol::{
         overview::ReplicaClass,
     },
     id::Cid,
-    pin::{Pin, PinType},
+    pin::{Pin, PinPhase, PinType},
     state::{StateRead, query},
 };
 
@@ -51,9 +51,10 @@ impl Cluster {
         let read = move |state: &dyn StateRead| query::pins_by_cid(state, &cids);
         let pins = self.read_state(read).await?;
         let mut members = self.members().await?.into_iter();
+        // Only the holders of one part are asked, so any other holder may have its copy by now.
         let doubted = members.find(|Member { peer, .. }| {
-            let mut held = pins.iter().flatten().filter(|pin| pin.is_held_by(peer));
-            held.any(|pin| self.is_doubted(peer, self.last_phase(pin, peer)))
+            self.is_doubted(peer, Some(PinPhase::Pinned))
+                && pins.iter().flatten().any(|pin| pin.is_held_by(peer))
         });
         let parts = parts.into_iter().zip(pins);
         let worst = parts.max_by_key(|(_, pin)| self.urgency(pin.as_ref()));
@@ -66,10 +67,6 @@ impl Cluster {
             } else if let Some(member) = doubted {
                 root.message = with_doubt(&root.message, &super::label(&member));
                 CHECK_COPIES.clone_into(&mut root.hint);
-            } else if part.message.contains(UNASSIGNED_DAMAGE) {
-                // The holder has answered before its table shows a copy.
-                root.message = format!("part {}: {}", part.cid, part.message);
-                root.hint = part.hint;
             }
             return Ok(root);
         }

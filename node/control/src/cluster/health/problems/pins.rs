@@ -60,8 +60,7 @@ impl Detector<'_> {
     /// Reports missing copies, unless a problem that was found before explains them.
     pub(super) fn check_minimum(&mut self) {
         let pins = self.situation.pins_below_minimum;
-        let mut members = self.situation.members.iter();
-        let has_lost_pins = members.any(|member| member.lost_pins > 0);
+        let has_lost_pins = self.has_lost_pins();
         let explains = |problem: &Problem| {
             let is_cause = match problem.code {
                 // A corrupt block can be outside the pins.
