@@ -528,7 +528,7 @@ impl Detector<'_> {
                 pin_count(repair.stuck)
             );
             // The repair restores the former number of copies, up to the maximum.
-            let mut hint = "add a peer, free space, or lower the maximum factor (and the minimum if that is higher) with `pin set`; \
+            let mut hint = "add a peer, free space, or lower the maximum factor with `pin set`; \
                             find such a pin: ipfs-cluster-ctl health alerts"
                 .to_owned();
             if self.has_lost_pins() {
