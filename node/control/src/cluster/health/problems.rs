@@ -528,8 +528,8 @@ impl Detector<'_> {
                 pin_count(repair.stuck)
             );
             // The repair restores the former number of copies, up to the maximum.
-            let mut hint = "add a peer, free space, or lower the maximum factor with `pin set`; \
-                            find such a pin: ipfs-cluster-ctl health alerts"
+            let mut hint = "add a peer, free space, or lower the maximum factor: \
+                            ipfs-cluster-ctl pin set --replication-max N CID"
                 .to_owned();
             if self.has_lost_pins() {
                 hint = format!("{}; otherwise {hint}", causes::REPAIR_BLOCKS);
