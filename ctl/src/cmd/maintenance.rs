@@ -45,6 +45,8 @@ const OBSTACLE_TIMEOUT: Duration = Duration::from_secs(15);
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Time without a response after which the contacted peer counts as stopped during its removal.
 const STOPPED_TIMEOUT: Duration = Duration::from_secs(15);
+/// Next step if damage keeps pins from moving.
+const REPAIR_DAMAGE: &str = "repair the damaged copies with `ipfs-cluster-ctl verify --wait`";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RepairArgs {
@@ -182,6 +184,14 @@ impl CommandContext {
             impact: &impact,
             name: &name,
         })?;
+        if self
+            .client
+            .overview()
+            .await
+            .is_ok_and(|overview| has_damage(&overview))
+        {
+            eprintln!("note: damage can keep pins from moving; {REPAIR_DAMAGE}");
+        }
         let last_copies = impact
             .if_stopped
             .unavailable
@@ -314,8 +324,8 @@ impl CommandContext {
             } else if moved_at.elapsed() >= STUCK_TIMEOUT {
                 progress.finish();
                 let repair = match has_damage(&overview) {
-                    true => "repair the damaged copies with `ipfs-cluster-ctl verify --wait`, ",
-                    false => "",
+                    true => format!("{REPAIR_DAMAGE}, "),
+                    false => String::new(),
                 };
                 eprintln!(
                     "{}\nnext: {repair}add a peer, free space, or lower their minimum factor",

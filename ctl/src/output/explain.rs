@@ -49,6 +49,8 @@ fn render(explained: &PinExplanation, now: Timestamp) -> String {
     };
     let (replicas, minimum) = (explained.replicas, explained.minimum);
     let _ = match replicas > minimum {
+        // The root of sharded content has no replicas.
+        _ if minimum == 0 => write!(out, ": {class}"),
         true => write!(out, ": {class}, {replicas} replicas, minimum {minimum}"),
         false => write!(out, ": {class}, {replicas} of {minimum} replicas"),
     };
@@ -88,8 +90,9 @@ fn render(explained: &PinExplanation, now: Timestamp) -> String {
         let (more, cid) = (format_count(more), explained.cid);
         let _ = writeln!(out, "claim: {more} more: `ipfs-cluster-ctl pin ls {cid}`");
     }
-    out.push('\n');
-    out.push_str(&peers(explained, now));
+    if !explained.peers.is_empty() || !explained.candidates.is_empty() {
+        let _ = write!(out, "\n{}", peers(explained, now));
+    }
     let peers = explained.peers.iter();
     out.push_str(&network::reachability(
         peers.map(|p| (&p.id, &*p.name, p.reachability)),

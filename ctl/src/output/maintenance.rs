@@ -237,8 +237,10 @@ fn render_repair(status: &RepairStatus<'_>, now: Duration) -> String {
     };
     out.push('\n');
     if report.peers.is_empty() {
-        out.push_str("no pins have to move to other peers\n");
-        return out;
+        return match report.stuck {
+            0 => out + "no pins have to move to other peers\n",
+            _ => out + &stuck_pins(report),
+        };
     }
     let mut table = Table::new(&[
         ("CAUSE", Align::Left),
@@ -262,7 +264,31 @@ fn render_repair(status: &RepairStatus<'_>, now: Duration) -> String {
             progress(peer, report, now),
         ]);
     }
-    out + &table.render()
+    match report.stuck {
+        0 => out + &table.render(),
+        _ => format!("{out}{}\n{}", table.render(), stuck_pins(report)),
+    }
+}
+
+fn stuck_pins(report: &RepairReport) -> String {
+    let mut out = format!(
+        "No peer can take the missing copies of {}.\n",
+        counted(report.stuck, "pin")
+    );
+    // An older leader names none.
+    if let Some(first) = report.stuck_pins.first() {
+        for cid in &report.stuck_pins {
+            let _ = writeln!(out, "  {cid}");
+        }
+        if let more @ 1.. = report.stuck.saturating_sub(report.stuck_pins.len() as u64) {
+            let _ = writeln!(out, "  and {} more", format_count(more));
+        }
+        let _ = writeln!(
+            out,
+            "next: see the cause with `ipfs-cluster-ctl pin explain {first}`"
+        );
+    }
+    out
 }
 
 fn until_time(at: Time, now: Duration) -> Duration {

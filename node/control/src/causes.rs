@@ -19,8 +19,6 @@ use crate::monitor::Storage;
 /// Number of peers that a text names.
 pub(crate) const NAMED_PEERS_MAX: usize = 5;
 
-/// Next step if too few peers can store a pin.
-pub(crate) const MAKE_ROOM: &str = "add a peer, free space, or lower the minimum factor";
 /// Next step if the configuration disables the repair.
 pub(crate) const ENABLE_REPAIR: &str = "set cluster.disable_repinning to false on all peers";
 /// Next step if the cluster does not accept the state of this peer.
@@ -102,6 +100,17 @@ impl fmt::Display for Step {
         let alternatives = self.local.iter().chain(&self.write).map(String::as_str);
         f.write_str(&Vec::from_iter(alternatives).join(", or "))
     }
+}
+
+/// Returns the next step if too few peers can store a pin.
+pub(crate) fn make_room(factor: &str) -> String {
+    format!("add a peer, free space, or lower the {factor}")
+}
+
+/// Returns the next step for the pins that the repair cannot place.
+pub(crate) fn place_stuck_pins() -> String {
+    let step = make_room("replication factors");
+    format!("{step}; list the pins: ipfs-cluster-ctl repair status")
 }
 
 /// Returns the next step if no peer has the content of a pin any more.

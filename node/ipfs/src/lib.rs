@@ -119,6 +119,10 @@ impl From<PathError> for IpfsError {
     }
 }
 
+/// Interval between two calls of [`IpfsNode::update_guard`] for a CID.
+#[doc(hidden)]
+pub const GUARD_INTERVAL: Duration = Duration::from_secs(15);
+
 /// Identity of an IPFS node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeInfo {
@@ -366,7 +370,20 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         Vec::new()
     }
 
-    /// Adds or ends the second pin that guards such a CID. Returns `false` if the node lacks the `wanted` pin.
+    /// Fails if the last query has found such a pin, and could not guard it. The pin then counts as no copy.
+    #[doc(hidden)]
+    fn check_guard(&self, _cid: Cid) -> Result<(), IpfsError> {
+        Ok(())
+    }
+
+    /// Returns whether the node has a pin that counts as a copy with this mode.
+    #[doc(hidden)]
+    async fn has_copy(&self, cid: Cid, mode: PinMode) -> Result<bool, IpfsError> {
+        let found = self.pin_mode(cid).await?;
+        Ok(found.is_some_and(|found| found.covers(mode)) && self.check_guard(cid).is_ok())
+    }
+
+    /// Adds or ends the second pin that guards such a CID. Returns `false` if the node lacks the `wanted` pin or its guard.
     ///
     /// The node evaluates `wanted` last, while no other guard can begin.
     #[doc(hidden)]

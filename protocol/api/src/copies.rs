@@ -141,8 +141,7 @@ impl PinCopies {
             () => CopiesState::Fetching,
         };
         let errors = info.peer_map.values().filter(|peer| peer.has_failure());
-        let mut peers = info.peer_map.values();
-        let doubt = peers.find(|peer| !peer.error.is_empty() && !peer.has_failure());
+        let doubt = info.peer_map.values().find(|peer| peer.has_doubt());
         let error = match (state, errors.min_by_key(|peer| peer.status != PinError)) {
             (CopiesState::NotPinned, _) => "the CID is not pinned".to_owned(),
             (CopiesState::Enough, _) => doubt.map(|peer| peer.error.clone()).unwrap_or_default(),

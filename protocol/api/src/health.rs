@@ -2,7 +2,7 @@
 //!
 //! `/metrics` (time) and `ipfs-cluster-ctl bench` (CPU time) use the same stage names.
 
-use ipfs_cluster_core::id::PeerId;
+use ipfs_cluster_core::id::{Cid, PeerId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +24,9 @@ pub struct RepairReport {
     /// Number of pins whose missing copies no peer can store.
     #[serde(default)]
     pub stuck: u64,
+    /// The oldest 100 of these pins.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stuck_pins: Vec<Cid>,
     /// Peers that are down, draining or removed, and still have allocations.
     pub peers: Vec<RepairPeer>,
     /// Number of pins with new allocations since the start of the leader's term.

@@ -36,7 +36,7 @@ pub enum TrackerStatus {
     Unpinning = 64,
     /// The CID is not pinned in the cluster.
     Unpinned = 128,
-    /// Other peers store the content. As in Go IPFS Cluster, `status CID` also shows this for the root of sharded content; use `pin explain` for that.
+    /// Other peers store the content. As in Go IPFS Cluster, `status CID` also shows this for the root of sharded content, with an error if a shard has a fault.
     Remote = 256,
     /// The pin waits for a worker.
     PinQueued = 512,
@@ -295,6 +295,13 @@ impl PinInfoShort {
     #[must_use]
     pub fn has_failure(&self) -> bool {
         self.status != TrackerStatus::Pinned && !self.error.is_empty()
+    }
+
+    /// Returns whether the error is a doubt about a copy.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_doubt(&self) -> bool {
+        self.status == TrackerStatus::Pinned && !self.error.is_empty()
     }
 }
 

@@ -185,6 +185,11 @@ fn drain_without_target_raises_an_alert() {
             "{text}"
         );
         assert_eq!(get(&cluster.peers[leader], "/repair").await["stuck"], 1);
+        let (_, status, _) = cluster.peers[leader].ctl(&["repair", "status"]);
+        assert!(
+            status.contains(&format!("copies of 1 pin.\n  {cid}\n")),
+            "{status}"
+        );
 
         // With two copies, the drain can finish.
         let path = format!("/pins/{cid}?replication-min=2&replication-max=2");

@@ -1,12 +1,19 @@
 //! A proxy delivers a request to Kubo after the peer has given it up.
 
-use std::{future::ready, sync::Arc, time::Duration};
+use std::{
+    future::ready,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use futures::StreamExt;
 use ipfs_cluster_ipfs::IpfsNode;
 use ipfs_cluster_protocol::pin::PinMode;
 use ipfs_cluster_runtime::env::real;
-use ipfs_cluster_tests::{Cluster, Setup, http, random_bytes, run_test, wait_until};
+use ipfs_cluster_tests::{Cluster, Follower, Setup, http, random_bytes, run_test, wait_until};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, copy},
     net::{TcpListener, TcpStream},
@@ -16,54 +23,115 @@ use tokio::{
 
 use crate::kubo::KuboDaemon;
 
-/// Forwards connections to a port. It ends the first one with a text, and keeps its request.
-async fn relay(listener: TcpListener, port: u16, text: &'static str, kept: mpsc::Sender<Vec<u8>>) {
+const REFUSAL: &str = "HTTP/1.1 500 Error\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n\
+                       {\"Message\":\"no space left on device\"}";
+
+/// Proxy of Kubo. It ends the first connection with a text, and keeps its request.
+struct Relay {
+    address: String,
+    kept: mpsc::Receiver<Vec<u8>>,
+    refuses_guards: Arc<AtomicBool>,
+}
+
+impl Relay {
+    async fn start(kubo: &KuboDaemon, text: &'static str) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let ((keep, kept), refuses_guards) = (mpsc::channel(1), Arc::<AtomicBool>::default());
+        tokio::spawn(relay(
+            listener,
+            kubo.api_port(),
+            text,
+            keep,
+            refuses_guards.clone(),
+        ));
+        Self {
+            address: format!("/ip4/127.0.0.1/tcp/{port}"),
+            kept,
+            refuses_guards,
+        }
+    }
+
+    async fn request(&mut self) -> Vec<u8> {
+        let request = timeout(Duration::from_secs(60), self.kept.recv()).await;
+        request.unwrap().unwrap()
+    }
+}
+
+async fn relay(
+    listener: TcpListener,
+    port: u16,
+    text: &'static str,
+    kept: mpsc::Sender<Vec<u8>>,
+    refuses_guards: Arc<AtomicBool>,
+) {
     let first = Arc::new(Semaphore::new(1));
     while let Ok((mut client, _)) = listener.accept().await {
         let mut node = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-        let (first, kept) = (first.clone(), kept.clone());
+        let (first, kept, refuses_guards) = (first.clone(), kept.clone(), refuses_guards.clone());
         tokio::spawn(async move {
             let (mut client, mut node) = (client.split(), node.split());
             let requests = async {
                 let mut bytes = vec![0; 65_536];
                 while let Ok(count @ 1..) = client.0.read(&mut bytes).await {
                     let request = &bytes[..count];
-                    if String::from_utf8_lossy(request).contains(text)
-                        && first.forget_permits(1) == 1
-                    {
-                        return kept.send(request.to_vec()).await.unwrap();
+                    let has = |text| String::from_utf8_lossy(request).contains(text);
+                    if has(text) && first.forget_permits(1) == 1 {
+                        kept.send(request.to_vec()).await.unwrap();
+                        break;
+                    }
+                    if has("ipfs-cluster-guard") && refuses_guards.load(Ordering::Relaxed) {
+                        return true;
                     }
                     let _ = node.1.write_all(request).await;
                 }
+                false
             };
-            tokio::select! {
-                () = requests => {}
-                _ = copy(&mut node.0, &mut client.1) => {}
+            let refuses = tokio::select! {
+                refuses = requests => refuses,
+                _ = copy(&mut node.0, &mut client.1) => false,
+            };
+            if refuses {
+                let _ = client.1.write_all(REFUSAL.as_bytes()).await;
+                let _ = client.1.shutdown().await;
+                let _ = copy(&mut client.0, &mut tokio::io::sink()).await;
             }
         });
     }
+}
+
+async fn deliver(kubo: &KuboDaemon, request: &[u8]) {
+    let mut late = TcpStream::connect(("127.0.0.1", kubo.api_port()))
+        .await
+        .unwrap();
+    late.write_all(request).await.unwrap();
+    late.read_u8().await.unwrap();
+}
+
+/// Checks that a collection keeps the blocks of a removed pin, and that the pin returns.
+async fn assert_survives(kubo: &KuboDaemon, cid: &str) {
+    kubo.run(&["repo", "gc"]);
+    kubo.run(&["dag", "stat", "--offline", cid]);
+    wait_until("restored pin", Duration::from_secs(60), || {
+        let pins = kubo.run(&["pin", "ls", "--type=recursive"]);
+        ready(pins.contains(cid).then_some(()).ok_or(pins))
+    })
+    .await;
 }
 
 pub(crate) fn collect_after_late_request() {
     run_test(async {
         for (command, is_killed) in [("pin/add", false), ("pin/rm", false), ("pin/rm", true)] {
             let kubo = KuboDaemon::offline();
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let address = format!(
-                "/ip4/127.0.0.1/tcp/{}",
-                listener.local_addr().unwrap().port()
-            );
-            let (keep, mut kept) = mpsc::channel(1);
-            tokio::spawn(relay(listener, kubo.api_port(), command, keep));
+            let mut relay = Relay::start(&kubo, command).await;
             let mut cluster =
-                Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+                Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &relay.address)).await;
             let peer = &cluster.peers[0];
             let cid = http::add(peer.rest_port(), "", &random_bytes(400_000)).await;
             if command == "pin/rm" {
                 assert_eq!(peer.ctl(&["pin", "rm", "--no-status", &cid]).0, 0);
             }
-            let request = timeout(Duration::from_secs(60), kept.recv()).await;
-            let request = request.unwrap().unwrap();
+            let request = relay.request().await;
             if is_killed {
                 cluster.peers[0].kill();
                 cluster.restart(0).await;
@@ -78,27 +146,82 @@ pub(crate) fn collect_after_late_request() {
             assert_eq!(pins.count().await + 1, all.lines().count(), "{all}");
 
             if command == "pin/rm" {
-                let mut late = TcpStream::connect(("127.0.0.1", kubo.api_port()))
-                    .await
-                    .unwrap();
-                late.write_all(&request).await.unwrap();
-                late.read_u8().await.unwrap();
+                deliver(&kubo, &request).await;
             } else {
                 // The request has this effect if Kubo cancels it at the wrong moment.
                 kubo.run(&["pin", "rm", &cid]);
             }
-            kubo.run(&["repo", "gc"]);
-            kubo.run(&["dag", "stat", "--offline", &cid]);
-
-            wait_until("restored pin", Duration::from_secs(60), || {
-                let pins = kubo.run(&["pin", "ls", "--type=recursive"]);
-                ready(pins.contains(&cid).then_some(()).ok_or(pins))
-            })
-            .await;
+            assert_survives(&kubo, &cid).await;
             cluster.wait_for_status(0, &cid, "pinned", 1).await;
             assert_eq!(peer.ctl(&["pin", "rm", "--wait", &cid]).0, 0);
             kubo.run(&["repo", "gc"]);
             assert!(kubo.client().lacks_block(cid.parse().unwrap()).await);
         }
+    });
+}
+
+pub(crate) fn pin_without_guard_is_no_copy() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let mut relay = Relay::start(&kubo, "pin/rm").await;
+        let mut cluster =
+            Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &relay.address)).await;
+        let cid = http::add(cluster.peers[0].rest_port(), "", &random_bytes(400_000)).await;
+        let run = |cluster: &Cluster, command, flag| {
+            let result = cluster.peers[0].ctl(&["pin", command, flag, &cid]);
+            assert_eq!(result.0, 0, "{result:?}");
+        };
+        relay.refuses_guards.store(true, Ordering::Relaxed);
+        run(&cluster, "rm", "--no-status");
+        relay.request().await;
+        run(&cluster, "add", "--no-status");
+        let error = "failed to guard the pin against a late request: no space left";
+        cluster.peers[0]
+            .wait_for_ctl(&["status", &cid], error)
+            .await;
+        cluster.peers[0].kill();
+        cluster.restart(0).await;
+        cluster.peers[0]
+            .wait_for_ctl(&["status", &cid], error)
+            .await;
+
+        // The full disk does not prevent an unpin.
+        run(&cluster, "rm", "--wait");
+        assert!(!kubo.run(&["pin", "ls", "--type=recursive"]).contains(&cid));
+        relay.refuses_guards.store(false, Ordering::Relaxed);
+        run(&cluster, "add", "--wait");
+    });
+}
+
+pub(crate) fn follower_guards_its_pins() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let mut relay = Relay::start(&kubo, "pin/add").await;
+        let setup = Setup::with_peers(1).with_env(
+            "CLUSTER_EMBEDDED_GATEWAYLISTENMULTIADDRESS",
+            "/ip4/127.0.0.1/tcp/0",
+        );
+        let mut cluster = Cluster::start(setup).await;
+        let peer = &cluster.peers[0];
+        let cid = http::add(peer.rest_port(), "", &random_bytes(400_000)).await;
+        let gateway = format!("--gateway=http://127.0.0.1:{}", peer.gateway_port());
+        let (_, created, _) = peer.ctl(&["catalog", "create", "archive", "--all", &gateway]);
+        let mut follower = Follower::default();
+        follower.start(&[created.lines().last().unwrap(), "--ipfs", &relay.address]);
+        relay.request().await;
+        follower.until_pinned(&[&cid]).await;
+        kubo.run(&["pin", "rm", &cid]);
+        assert_survives(&kubo, &cid).await;
+
+        // The follower has the last copy of a pin that has left the catalog.
+        assert_eq!(peer.ctl(&["pin", "rm", "--wait", &cid]).0, 0);
+        follower.until_status("0 of 0 pins selected").await;
+        cluster.peers[0].kill();
+        follower.kill();
+        kubo.run(&["pin", "rm", &cid]);
+        follower.start(&[]);
+        follower.until_status("1 kept").await;
+        kubo.run(&["repo", "gc"]);
+        kubo.run(&["dag", "stat", "--offline", &cid]);
     });
 }

@@ -378,6 +378,36 @@ pub(crate) fn status_after_shared_damage() {
     });
 }
 
+pub(crate) fn status_of_lost_shard() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let cluster = start(1, from_ref(&kubo)).await;
+        let (peer, data) = (&cluster.peers[0], random_bytes(400_000));
+        let root = http::add(peer.rest_port(), "shard=true", &data).await;
+        let (explain, replicated) = (
+            ["pin", "explain", &root],
+            ["pin", "ls", "--replicas", "replicated"],
+        );
+        peer.wait_for_ctl(&explain, ": replicated, pinned").await;
+        peer.wait_for_ctl(&replicated, &root).await;
+        peer.wait_for_ctl(&["status", &root], "REMOTE |").await;
+
+        delete_block_file(&kubo, &data[300_000..300_032]);
+        assert_eq!(peer.ctl(&["verify", "--wait"]).0, 4);
+        peer.wait_for_ctl(&["status", &root], "has lost all copies")
+            .await;
+        for list in [&["status"][..], &["status", "--filter", "sharded"]] {
+            peer.wait_for_ctl(list, "SHARDED: part ").await;
+        }
+        let explained = peer.ctl(&explain).1;
+        assert!(
+            explained.contains("CRITICAL") && !explained.contains("unpin the content"),
+            "{explained}"
+        );
+        assert!(!peer.ctl(&replicated).1.contains(&root));
+    });
+}
+
 /// Damage of a shared leaf is found after the hash of a copy. No verification follows it.
 pub(crate) fn release_after_shared_damage() {
     run_test(async {

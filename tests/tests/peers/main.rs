@@ -258,6 +258,21 @@ const TESTS: &[(&str, &str, fn())] = &[
         late_requests::collect_after_late_request,
     ),
     (
+        "pin_without_its_guard_is_no_copy",
+        KUBO,
+        late_requests::pin_without_guard_is_no_copy,
+    ),
+    (
+        "follower_guards_its_pins_on_kubo",
+        KUBO,
+        late_requests::follower_guards_its_pins,
+    ),
+    (
+        "status_of_a_sharded_root_names_a_lost_shard",
+        KUBO,
+        lost_blocks::status_of_lost_shard,
+    ),
+    (
         "failed_fetch_reveals_a_leaf_that_kubo_has_lost",
         KUBO,
         lost_blocks::fetch_without_leaf,

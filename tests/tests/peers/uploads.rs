@@ -209,6 +209,14 @@ pub(crate) fn collect_around_incomplete_pin() {
             "/.ipfs-cluster-gc",
         ]);
         assert_eq!(kubo.client().has_files_of_users().await, Ok(false));
+        let target = Cluster::start(Setup::with_peers(1)).await;
+        let source = format!("http://127.0.0.1:{}/api/v0", kubo.api_port());
+        let (code, out, err) = target.peers[0].ctl(&["import", "--dry-run", &source]);
+        assert!(
+            code != 0 && format!("{out}{err}").contains("entry of an `ipfs gc`"),
+            "{out}{err}"
+        );
+        drop(target);
         let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
         let (peer, json) = (&cluster.peers[0], cluster.peers[0].dir.join("json"));
         std::fs::write(&json, json!([{"/": file}]).to_string()).unwrap();

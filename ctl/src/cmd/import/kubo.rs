@@ -2,7 +2,10 @@
 
 use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::{Client, Error};
-use ipfs_cluster_protocol::content::EMPTY_DIRECTORY;
+use ipfs_cluster_protocol::{
+    content::EMPTY_DIRECTORY,
+    kubo::{OWN_KEY, SPARED_PATH, spared_entry},
+};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -22,8 +25,6 @@ use crate::{
 const PAGE_PINS: usize = 1000;
 /// Name of the pin for the root of the mutable files.
 const FILES_NAME: &str = "mutable files of Kubo";
-/// Label of the key that is the identity of the node.
-const OWN_KEY: &str = "self";
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
@@ -140,6 +141,23 @@ async fn list_mutable_files(service: &Service, origins: &[String], intake: &mut 
         .await;
     let root = service.optional("mutable files", root, intake.account);
     if let Some(root) = root.filter(|root| root.blocks > 0) {
+        // The entry may have left the mutable files since, but not this root.
+        let entry = format!(
+            "/files/stat?arg=/ipfs/{}{SPARED_PATH}&offline=true",
+            root.hash
+        );
+        let gap = match service.client().post::<Value>(&entry).await {
+            Ok(_) => Some(spared_entry()),
+            // The root has no such link.
+            Err(e) if matches!(e.error, Error::Api { code: 500, .. }) => None,
+            Err(e) => {
+                let problem = format!("the mutable files are unknown: {}", e.error);
+                Some((problem, "repeat the command".to_owned()))
+            }
+        };
+        if let Some((problem, next)) = gap {
+            return intake.account.add_gap(0, problem, next);
+        }
         intake.account.trees.push(root.hash.clone());
         let pin = KuboPin {
             cid: root.hash,

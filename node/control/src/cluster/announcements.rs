@@ -234,7 +234,7 @@ impl Members for MemberView {
         // A holder keeps its blocks while it has yet to report a change of the pin.
         let phase = |peer: &PeerId| {
             let tables = &self.tables;
-            tables.read(|tables| Some(tables.status(peer, pin.seq, Rev(0))?.0))
+            tables.read(|tables| tables.last_phase(peer, pin.seq))
         };
         pin_sources::sources(&pin, local, &nodes, phase, wall_clock())
     }

@@ -133,9 +133,10 @@ impl Cluster {
             return Ok(is_shown);
         };
         let cid = pin.spec.cid;
-        let covers = |mode: Option<PinMode>| mode.is_some_and(|mode| mode.covers(pin.spec.mode));
-        if covers(listed.listed().and_then(|pins| pins.mode(&cid)))
-            || covers(self.0.ipfs.pin_mode(cid).await?)
+        let listed = listed.listed().and_then(|pins| pins.mode(&cid));
+        let (ipfs, mode) = (&self.0.ipfs, pin.spec.mode);
+        if listed.is_some_and(|listed| listed.covers(mode)) && ipfs.check_guard(cid).is_ok()
+            || ipfs.has_copy(cid, mode).await?
         {
             return Ok(true);
         }

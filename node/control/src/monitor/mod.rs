@@ -441,7 +441,7 @@ impl Monitor {
         alerts
     }
 
-    /// Raises an alert that no expired metric causes. Does nothing if the alert exists.
+    /// Raises an alert that no expired metric causes. An existing alert only gets the value.
     pub fn raise_alert(&self, name: &str, peer: &PeerId, value: String) {
         let metric = ReceivedMetric::new(Metric {
             name: name.to_owned(),
@@ -454,7 +454,10 @@ impl Monitor {
             taken_at: wall_clock(),
             ttl_ms: 0,
         });
-        if self.0.state.lock().raise(metric) {
+        let mut state = self.0.state.lock();
+        if let Some(alert) = state.alerts.get_mut(&metric.alert_key()) {
+            alert.metric.metric.value = value;
+        } else if state.raise(metric) {
             tracing::warn!(%peer, name, value, "alert");
         }
     }

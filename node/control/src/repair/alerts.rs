@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipfs_cluster_protocol::id::PeerId;
 
 use super::progress::Unplaceable;
-use crate::monitor::Monitor;
+use crate::{causes::place_stuck_pins, monitor::Monitor};
 
 /// Name of the alerts.
 const ALERT_NAME: &str = "repair";
@@ -40,9 +40,9 @@ fn text(unplaceable: &Unplaceable) -> String {
     let example = unplaceable.example;
     let example = example.map_or(String::new(), |cid| format!(", including {cid}"));
     format!(
-        "{} pins lack copies{example}: no peer available; add peers or space, or reduce the \
-         replication factors",
-        unplaceable.pins
+        "{} pins lack copies{example}: no peer available; {}",
+        unplaceable.pins,
+        place_stuck_pins()
     )
 }
 
@@ -69,6 +69,7 @@ mod tests {
             values.collect::<Vec<_>>()
         };
         assert!(raised(3)[0].starts_with("3 pins lack copies: no peer"));
+        assert!(raised(2)[0].starts_with("2 pins"));
         assert!(raised(0).is_empty());
     }
 }

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use ipfs_cluster_protocol::{
     api::failure::PinFailure,
-    id::{Cid, MemberNo, PeerId, PinSeq, Rev},
+    id::{Cid, MemberNo, PeerId, PinSeq},
     limits::PAGE_MAX,
     pin::Pin,
     state::{
@@ -284,7 +284,7 @@ async fn remaining_pins(
             })
         };
         let is_denied_at = |peer: &PeerId, pin: &Pin| {
-            let error = tables.read(|t| Some(t.status(peer, pin.seq, Rev(0))?.1?.error.clone()));
+            let error = tables.read(|t| Some(t.last_status(peer, pin.seq)?.1?.error.clone()));
             error.is_some_and(|e| matches!(PinFailure::parse(&e), PinFailure::Denied { .. }))
         };
         let mut next = Some(PinSeq(0));

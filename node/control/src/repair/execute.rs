@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::{StreamExt, future::join_all, stream};
 use ipfs_cluster_protocol::{
     command::Command,
-    id::{PeerId, PinSeq, Rev},
+    id::{PeerId, PinSeq},
     mutation::{Mutation, is_injected},
     pin::{Pin, PinPhase},
     repair::{PlanInput, Release, RepairStep, Urgency, release_command},
@@ -201,8 +201,7 @@ async fn ask_holders(cluster: &Cluster, release: &Release) -> Vec<Confirmation> 
 }
 
 fn reported_phase(cluster: &Cluster, peer: &PeerId, seq: PinSeq) -> Option<PinPhase> {
-    let tables = cluster.status_tables();
-    tables.read(|t| Some(t.status(peer, seq, Rev(0))?.0))
+    cluster.status_tables().read(|t| t.last_phase(peer, seq))
 }
 
 /// Returns whether a peer reports a copy, and it and its IPFS node respond.

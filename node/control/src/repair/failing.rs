@@ -7,7 +7,7 @@ use std::{collections::VecDeque, time::Duration};
 use futures::future::join_all;
 use ipfs_cluster_protocol::{
     api::failure::PinFailure,
-    id::{PeerId, PinSeq, Rev},
+    id::{PeerId, PinSeq},
     limits::PAGE_MAX,
     pin::{Pin, PinPhase},
     repair::{PlanInput, plan_replacements},
@@ -109,7 +109,7 @@ impl Repairer {
 fn fails(cluster: &Cluster, pin: &Pin, peer: &PeerId) -> bool {
     cluster
         .status_tables()
-        .read(|tables| match tables.status(peer, pin.seq, Rev(0)) {
+        .read(|tables| match tables.last_status(peer, pin.seq) {
             Some((phase, Some(info))) if phase != PinPhase::Pinned && info.attempts > 0 => {
                 !PinFailure::parse(&info.error).concerns_all_peers()
             }

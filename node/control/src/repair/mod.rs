@@ -24,7 +24,7 @@ use std::{collections::BTreeMap, time::Duration};
 use ipfs_cluster_protocol::{
     api::health::RepairReport,
     command::Command,
-    id::{MemberNo, PeerId, Rev},
+    id::{MemberNo, PeerId},
     pin::{Pin, PinPhase},
     repair::{
         Balance, MemberHealth, PlanInput, RepairPause, RepairQueue, RepairSets, RepairStep,
@@ -334,8 +334,8 @@ impl Repairer {
     /// Returns how many pins with these sizes may get new peers now.
     fn budget(&mut self, sizes: impl IntoIterator<Item = u64>) -> usize {
         self.cluster.status_tables().read(|tables| {
-            let phase = |peer: &PeerId, seq| Some(tables.status(peer, seq, Rev(0))?.0);
-            self.pace.update(phase);
+            self.pace
+                .update(|peer: &PeerId, seq| tables.last_phase(peer, seq));
         });
         self.pace.budget(sizes)
     }
@@ -440,6 +440,7 @@ impl Repairer {
             urgent: classes.classes.unavailable + classes.classes.under_replicated,
             lacking: classes.lacking,
             stuck: self.queue.unplaceable(),
+            stuck_pins: counts.stuck_pins,
             peers: self.progress.update(causes, &counts.pins, current_rate),
             moved: self.placed_pins,
             paused_until: paused_until.map(Into::into),

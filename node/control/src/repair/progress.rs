@@ -24,6 +24,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const MEASURED_AFTER: Duration = Duration::from_secs(10);
 /// Time without a moved pin after which there is no estimate.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
+/// Maximum number of pins without a target that a report names.
+const STUCK_PINS_MAX: usize = 100;
 
 /// Member whose pins need other members.
 #[derive(Debug, Clone)]
@@ -149,6 +151,8 @@ pub(super) struct Counts {
     pub(super) unplaceable: Vec<Unplaceable>,
     /// Pins without a target that none of these members stores.
     pub(super) others: Unplaceable,
+    /// First of all pins without a target.
+    pub(super) stuck_pins: Vec<Cid>,
 }
 
 /// Counts the pins of members.
@@ -175,8 +179,10 @@ pub(super) fn count_pins(
             example: pin.map(|pin| pin.spec.cid),
         })
     };
+    let stuck = query::live_pins(state, &queue.first_unplaceable(STUCK_PINS_MAX))?;
     Ok(Counts {
         pins,
+        stuck_pins: stuck.iter().map(|pin| pin.spec.cid).collect(),
         unplaceable: samples.into_iter().map(resolve).collect::<Result<_, _>>()?,
         others: resolve(others)?,
     })

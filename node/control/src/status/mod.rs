@@ -227,6 +227,19 @@ impl<'a> TablesView<'a> {
         self.table(peer)?.status(seq, rev)
     }
 
+    /// Like [`Self::status`], also if the pin has changed since the report of the peer.
+    pub(crate) fn last_status(
+        &self,
+        peer: &PeerId,
+        seq: PinSeq,
+    ) -> Option<(PinPhase, Option<&'a AttemptInfo>)> {
+        self.status(peer, seq, Rev(0))
+    }
+
+    pub(crate) fn last_phase(&self, peer: &PeerId, seq: PinSeq) -> Option<PinPhase> {
+        Some(self.last_status(peer, seq)?.0)
+    }
+
     /// Returns the positions in a segment of 65,536 seqs that have a phase on a peer.
     #[must_use]
     pub fn known_pins(&self, peer: &PeerId, segment: u64) -> RoaringBitmap {

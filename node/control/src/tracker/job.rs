@@ -253,6 +253,9 @@ impl JobContext {
 
     /// Fetches the missing blocks of an existing pin.
     async fn complete_pin(&self, job: Job, spec: &PinSpec, observed: Observed) -> JobResult {
+        if let Err(e) = self.parts.ipfs.check_guard(spec.cid) {
+            return JobResult::ipfs_failed(PinPhase::PinError, &e);
+        }
         let missing = match self.parts.ipfs.missing_content(spec.cid).await {
             Ok(None) => return JobResult::Pinned,
             Ok(Some(_)) if job.is_local() => return JobResult::BlocksMissing,
@@ -423,10 +426,7 @@ impl JobContext {
             job.received.advance(done.blocks);
         };
         let request = |is_repeated| self.fetch(job, spec, mode, is_repeated);
-        let is_pinned = move || async move {
-            let found = self.parts.ipfs.pin_mode(spec.cid).await?;
-            Ok(found == Some(mode) || found == Some(PinMode::Recursive))
-        };
+        let is_pinned = || self.parts.ipfs.has_copy(spec.cid, mode);
         let fetch = || job.received.repeating(request, is_pinned);
         origins
             .pin(&*self.parts.ipfs, part, fetch, report, |e| {

@@ -134,8 +134,7 @@ impl Cluster {
             return Ok(Confirmation::Absent);
         };
         let cid = pin.spec.cid;
-        let mode = self.ipfs().pin_mode(cid).await?;
-        if !mode.is_some_and(|mode| mode.covers(pin.spec.mode)) {
+        if !self.ipfs().has_copy(cid, pin.spec.mode).await? {
             if self.own_phase(seq) == Some(PinPhase::Pinned) {
                 // The tracker does not know the loss yet.
                 self.tracker().recover(cid).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
     api::failure::PinFailure,
-    id::{PeerId, PinSeq, Rev},
+    id::{PeerId, PinSeq},
     limits::PAGE_MAX,
     pin::PinPhase,
     state::query,
@@ -100,7 +100,7 @@ fn may_wait_for_block(cluster: &Cluster, seq: PinSeq) -> bool {
     let members = cluster.member_watch();
     let members: Vec<PeerId> = members.borrow().members.keys().cloned().collect();
     cluster.status_tables().read(|tables| {
-        let mut shown = members.iter().map(|peer| tables.status(peer, seq, Rev(0)));
+        let mut shown = members.iter().map(|peer| tables.last_status(peer, seq));
         shown.any(|status| match status {
             Some((PinPhase::PinError | PinPhase::UnexpectedlyUnpinned, Some(info))) => {
                 let failure = PinFailure::parse(&info.error);

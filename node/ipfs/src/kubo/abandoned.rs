@@ -102,22 +102,25 @@ impl AbandonedPins {
 }
 
 impl RunningPin<'_> {
-    /// Sends the request. With `stays_open`, it waits for the start of the response even if the caller gives up.
+    /// Sends the request. One that may remove a pin waits for the start of the response even if the caller gives up.
     pub(super) async fn send(
         &self,
         kubo: &Kubo,
         command: Command,
-        stays_open: bool,
+        may_remove_pin: bool,
     ) -> Result<RpcResponse, IpfsError> {
         let (kubo, cid) = (kubo.clone(), self.cid);
         let (command, has_arrived) = (command.with_tag(self.tag), self.has_arrived.clone());
         let request = async move {
             let post = kubo.rpc.post(command, kubo.timeouts.pin);
-            let response = kubo.send_recorded(cid, post).await;
+            let response = match may_remove_pin {
+                true => kubo.send_recorded(cid, post).await,
+                false => post.await,
+            };
             has_arrived.store(is_answered(&response), Ordering::Relaxed);
             response
         };
-        match stays_open {
+        match may_remove_pin {
             true => (tokio::spawn(request.in_current_span()).await)
                 .map_err(|error| IpfsError::Unreachable(error.to_string()))?,
             false => request.await,

@@ -15,6 +15,7 @@ use ipfs_cluster_protocol::{
         unixfs::{UnixFs, UnixFsType},
     },
     id::{Cid, WideCid},
+    kubo::{SPARED_PATH, spared_entry},
     limits::JSON_BODY_BYTES_MAX,
     pin::PinMode,
 };
@@ -25,7 +26,6 @@ use tokio::{sync::OwnedMutexGuard, time::Instant};
 use super::{Kubo, rpc::Command};
 use crate::{GcEvent, IpfsError, IpfsStream};
 
-const SPARED_PATH: &str = "/.ipfs-cluster-gc";
 /// Start of the error with which Kubo ends a collection before it removes anything.
 const ABORTED: &str = "garbage collection aborted";
 
@@ -156,11 +156,9 @@ impl Kubo {
 
     /// Fails if the mutable files have the entry, which a collection of another process may need.
     pub(super) async fn check_only_own_files(&self) -> Result<(), IpfsError> {
+        let (problem, next) = spared_entry();
         match self.has_spared().await? {
-            true => Err(IpfsError::Rejected(format!(
-                "the mutable files have the entry of an `ipfs gc`; wait for the end of that collection, or after an \
-                 interruption run `ipfs files rm -r {SPARED_PATH}`"
-            ))),
+            true => Err(IpfsError::Rejected(format!("{problem}; {next}"))),
             false => Ok(()),
         }
     }

@@ -5,7 +5,7 @@ use std::{future::ready, sync::Arc};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use ipfs_cluster_protocol::{content::EMPTY_DIRECTORY, id::Cid, pin::PinMode};
+use ipfs_cluster_protocol::{content::EMPTY_DIRECTORY, id::Cid, kubo::OWN_KEY, pin::PinMode};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -23,8 +23,6 @@ use crate::{
 /// Number of connections from which a node counts as a part of the public network. A private network
 /// can have the default configuration, because the RPC does not show its `swarm.key`.
 const PUBLIC_PEERS_MIN: usize = 16;
-/// Label of the key that is the identity of the node.
-const OWN_KEY: &str = "self";
 
 /// Use of the public network by a Kubo node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

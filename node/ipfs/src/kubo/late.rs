@@ -6,8 +6,9 @@
 //!
 //! **Invariant:** a file has the CID of each such request until its response, and each guard until its removal. Without a
 //! response, the client reports a pin of this CID only with a guard, for [`DELAY_MAX`] after the end of the request and
-//! after each start. The guard of a wanted CID ends only while Kubo has its pin. This holds for [`CIDS_MAX`] CIDs,
-//! as long as the file and Kubo accept writes.
+//! after each start. The guard of a wanted CID ends only while Kubo has its pin. A request that the file cannot
+//! take is not sent. If Kubo refuses a guard, queries still show the pin, so that it can be removed, and
+//! [`crate::IpfsNode::check_guard`] fails.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +17,6 @@ use std::{
     time::Duration,
 };
 
-use hashlink::LinkedHashMap;
 use ipfs_cluster_protocol::{content::Block, id::Cid, pin::PinMode};
 use ipfs_cluster_runtime::{env::Env, saved_file::SavedFile};
 use parking_lot::Mutex;
@@ -53,14 +53,15 @@ pub(super) struct LateRequests {
 struct State {
     /// Number of running requests of each CID.
     running: BTreeMap<Cid, usize>,
-    /// The oldest one is the first.
-    unanswered: LinkedHashMap<Cid, Unanswered>,
+    unanswered: BTreeMap<Cid, Unanswered>,
 }
 
 #[derive(Debug, Clone)]
 struct Unanswered {
     since: Instant,
     guards: Guards,
+    /// Reason why the pin had no guard at the last query.
+    refusal: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,11 +87,31 @@ impl Guard {
 
 impl State {
     fn add_unanswered(&mut self, cid: Cid, guards: Guards) {
-        let guards = self.unanswered.remove(&cid).map_or(guards, |it| it.guards);
         let since = Instant::now();
-        self.unanswered.insert(cid, Unanswered { since, guards });
-        if self.unanswered.len() > CIDS_MAX {
-            self.unanswered.pop_front();
+        let new = Unanswered {
+            since,
+            guards,
+            refusal: None,
+        };
+        self.unanswered.entry(cid).or_insert(new).since = since;
+    }
+
+    fn begin(&mut self, cid: Cid) -> Result<(), IpfsError> {
+        if self.unanswered.len() + self.running.len() >= CIDS_MAX
+            && !self.unanswered.contains_key(&cid)
+        {
+            return Err(IpfsError::Rejected(format!(
+                "Kubo has left the requests for {CIDS_MAX} pins without a response; repair the connection \
+                 to it, and others follow within an hour"
+            )));
+        }
+        *self.running.entry(cid).or_default() += 1;
+        Ok(())
+    }
+
+    fn set_refusal(&mut self, cid: Cid, refusal: Option<String>) {
+        if let Some(request) = self.unanswered.get_mut(&cid) {
+            request.refusal = refusal;
         }
     }
 
@@ -126,8 +147,8 @@ impl Drop for Running<'_> {
 }
 
 impl LateRequests {
-    /// A failed write is only logged, because an unpin must also work on a full disk.
-    async fn save(&self) {
+    /// Returns whether the file is up to date.
+    async fn save(&self) -> bool {
         let file = self.file.lock().await;
         let saved = {
             let state = self.state.lock();
@@ -139,6 +160,7 @@ impl LateRequests {
             unanswered.chain(running).collect()
         };
         file.save(saved).await;
+        file.is_saved()
     }
 
     fn unanswered(&self, cid: Cid) -> Option<Unanswered> {
@@ -179,13 +201,17 @@ impl Kubo {
         let Some(requests) = &self.late else {
             return request.await;
         };
-        *requests.state.lock().running.entry(cid).or_default() += 1;
+        requests.state.lock().begin(cid)?;
         let mut running = Running {
             requests,
             cid,
             may_arrive: false,
         };
-        requests.save().await;
+        if !requests.save().await {
+            return Err(IpfsError::Rejected(format!(
+                "failed to write the file {FILE_NAME}; check the disk with the state of this process"
+            )));
+        }
         running.may_arrive = true;
         let response = request.await;
         running.may_arrive = !is_answered(&response);
@@ -221,8 +247,12 @@ impl Kubo {
     /// Returns the mode of a pin, after adding its guard if it needs one.
     pub(super) async fn guarded_pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
         let found = self.stored_pin_mode(cid).await?;
-        let Some((mode, late)) = found.zip(self.late_requests(cid)) else {
+        let Some(late) = self.late_requests(cid) else {
             return Ok(found);
+        };
+        let Some(mode) = found else {
+            late.state.lock().set_refusal(cid, None);
+            return Ok(None);
         };
         let _turn = late.turn.lock().await;
         let Some(request) = late.unanswered(cid).filter(Unanswered::may_arrive) else {
@@ -241,18 +271,25 @@ impl Kubo {
         });
         let block = guard.block(cid);
         let stored = self.pin_name(block.cid, PinMode::Recursive, false);
-        if stored.await?.is_some() {
-            return Ok(found);
-        }
-        match self.send_recorded(cid, self.put_pinned(&block)).await {
-            // A full disk must prevent neither an unpin nor a collection. The next query tries again.
-            Err(IpfsError::Rejected(error)) => {
-                tracing::warn!(%cid, error, "failed to guard pin against late request");
-            }
-            put => put?,
-        }
+        let refusal = match stored.await? {
+            Some(_) => None,
+            None => match self.send_recorded(cid, self.put_pinned(&block)).await {
+                Err(IpfsError::Rejected(error)) => Some(error),
+                put => put.map(|()| None)?,
+            },
+        };
+        late.state.lock().set_refusal(cid, refusal);
         // The request may have arrived before the guard.
         self.stored_pin_mode(cid).await
+    }
+
+    /// Implements [`crate::IpfsNode::check_guard`].
+    pub(super) fn guard_refusal(&self, cid: Cid) -> Option<IpfsError> {
+        let request = self.late.as_ref()?.unanswered(cid);
+        let refusal = request.filter(Unanswered::may_arrive)?.refusal?;
+        Some(IpfsError::Rejected(format!(
+            "failed to guard the pin against a late request: {refusal}"
+        )))
     }
 
     /// Ends the guard of an unpinned CID.
@@ -280,7 +317,10 @@ impl Kubo {
         let found = self.stored_pin_mode(cid).await?;
         let wanted = wanted.await?;
         let is_kept = wanted.is_none_or(|wanted| found.is_some_and(|mode| mode.covers(wanted)));
-        let ends = is_kept && had_arrived && has_arrived();
+        let has_guard = late
+            .unanswered(cid)
+            .is_some_and(|it| it.guards.current.is_some());
+        let ends = (is_kept || !has_guard) && had_arrived && has_arrived();
         if ends || wanted.is_none() && found.is_none() {
             late.state.lock().replace_guard(cid, None);
         }
@@ -294,13 +334,15 @@ impl Kubo {
             late.state.lock().unanswered.remove(&cid);
             late.save().await;
         }
-        Ok(is_kept)
+        Ok(is_kept && (wanted.is_none() || self.guard_refusal(cid).is_none()))
     }
 
     /// Returns whether all of them are gone.
     async fn remove_ended_guards(&self, late: &LateRequests, cid: Cid) -> bool {
         // After a restart, they must not be used again.
-        late.save().await;
+        if !late.save().await {
+            return false;
+        }
         for guard in late
             .unanswered(cid)
             .map_or(Vec::new(), |it| it.guards.ended)
@@ -318,5 +360,29 @@ impl Kubo {
             }
         }
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ipfs_cluster_protocol::{
+        content::{RAW, hash::HashFunction},
+        id::WideCid,
+    };
+
+    use super::*;
+
+    #[tokio::test]
+    async fn full_list_takes_no_further_cid() {
+        let cid = |n: usize| {
+            Cid(WideCid::new_v1(
+                RAW,
+                HashFunction::SHA2_256.digest(&n.to_be_bytes()),
+            ))
+        };
+        let mut state = State::default();
+        (0..CIDS_MAX).for_each(|n| state.add_unanswered(cid(n), Guards::default()));
+        assert!(state.begin(cid(CIDS_MAX)).is_err());
+        assert_eq!(state.begin(cid(0)), Ok(()));
     }
 }

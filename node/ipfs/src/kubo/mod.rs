@@ -272,7 +272,7 @@ impl IpfsNode for Kubo {
             let text = "a late request has removed the new pin";
             return Err(IpfsError::Unreachable(text.into()));
         }
-        Ok(())
+        self.check_guard(cid)
     }
 
     async fn unpin(&self, cid: Cid) -> Result<(), IpfsError> {
@@ -286,6 +286,10 @@ impl IpfsNode for Kubo {
 
     fn guarded_cids(&self) -> Vec<Cid> {
         self.unanswered_cids()
+    }
+
+    fn check_guard(&self, cid: Cid) -> Result<(), IpfsError> {
+        self.guard_refusal(cid).map_or(Ok(()), Err)
     }
 
     async fn update_guard(

@@ -170,6 +170,19 @@ async fn guard_against_late_request_ends_after_an_hour_with_a_pin() {
 }
 
 #[tokio::test]
+async fn request_without_record_is_not_sent() {
+    let server = ScriptedServer::new(|_| panic!("request has arrived"));
+    let dir = tempfile::tempdir().unwrap();
+    let node = kubo(&server)
+        .with_request_file(dir.path(), &real::env())
+        .await;
+    std::fs::create_dir(dir.path().join("kubo-requests")).unwrap();
+    let error = node.unpin(cid(ROOT)).await.unwrap_err().to_string();
+    assert!(error.starts_with("failed to write the file"), "{error}");
+    assert_eq!(node.guarded_cids(), []);
+}
+
+#[tokio::test]
 async fn repo_gc_reports_removed_blocks_and_errors() {
     let kubo = kubo(&replay(&[("repo/gc?stream-errors=true", "repo-gc")]));
     let events: Vec<GcEvent> = kubo.repo_gc().await.unwrap().try_collect().await.unwrap();

@@ -150,7 +150,8 @@ export const copyLink = (path, filename) =>
  */
 export function copies(pin) {
   const all = Object.entries(pin.peer_map).map(([id, copy]) => ({ ...copy, id })).filter(({ status }) => status !== 'remote');
-  if (all.some(({ status }) => status === 'sharded')) return 'In shards';
+  const root = all.find(({ status }) => status === 'sharded');
+  if (root) return root.error ? html`<span class="${LEVEL[pin.class ?? ''] ?? 'quiet'}">In shards: ${(CLASS[pin.class ?? ''] ?? 'Not checked').toLowerCase()}${pin.class === 'replicated' && ', but in doubt'}</span>` : 'In shards';
   /** @param {(copy: Copy) => boolean} test */
   const first = (test) => all.filter(test).map(({ id, peername }) => peerOf(id)?.name || peername || short(id))[0];
   const failed = first(({ status, attempt_count: attempts }) => status === 'pin_error' || (Boolean(attempts) && ['pinning', 'pin_queued'].includes(status)));

@@ -58,7 +58,7 @@ export async function view(cid, query) {
     copy.error && `${copy.error}${copy.next_attempt ? `, next attempt ${clock(copy.next_attempt)}` : ''}`]);
   const { replication_factor_min: min, replication_factor_max: max } = pin;
   return [name, html`<section class="verdict"><a href="#/pins">Pins</a><h1><span>${wrapping(name)}</span></h1>
-      <p><b class="${isFailing ? 'bad' : LEVEL[found.class]}">${found.cause === 'lost' ? 'Lost' : isFailing ? 'Failing' : CLASS[found.class]}</b>: ${found.message}. ${nextStep(found.hint)}</p>
+      <p><b class="${isFailing ? 'bad' : LEVEL[found.class]}">${found.cause === 'lost' ? 'Lost' : isFailing ? 'Failing' : CLASS[found.class] ?? 'Not checked'}</b>: ${found.message}. ${nextStep(found.hint)}</p>
       ${buttons(isStored && outside(gatewayUrl(path, pin.name), 'Open in gateway', 'button'), copyLink(path, pin.name), isFailing && act('retry', 'Retry now', cid),
         isEditable(pin) && act('edit', 'Edit…', cid), act('verify', 'Verify', cid, 'admin'), act('unpin', 'Unpin…', cid))}</section>
     <div class="columns">

@@ -380,7 +380,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     GET "/health/graph" Read, like_go => ok(&r.cluster.graph().await);
         "graph", "Return the connections between all peers", json::<ConnectGraph>();
     GET "/health/alerts" Read, like_go => ok(&r.cluster.alerts().await);
-        "alerts", "List expired metrics, newest first", json::<Vec<Alert>>();
+        "alerts", "List alerts, newest first", json::<Vec<Alert>>();
     GET "/health/bandwidth" Read, like_go => ok(&r.cluster.bandwidth());
         "bandwidth", "Return the traffic between peers by protocol", json::<Bandwidth>();
     GET "/monitor/metrics/{name}" Read, like_go => ok(&r.cluster.metrics(r.path_parameter()));

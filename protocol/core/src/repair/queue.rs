@@ -261,6 +261,13 @@ impl RepairQueue {
         self.unplaceable.len()
     }
 
+    /// Returns the first of these pins.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn first_unplaceable(&self, limit: usize) -> Vec<PinSeq> {
+        self.unplaceable.page(PinSeq(0), limit)
+    }
+
     /// Returns the pins without an available peer for their missing copies: those of each member,
     /// and those that none of the members stores.
     ///

@@ -119,7 +119,13 @@ impl Help {
                 let (flag, text) = content.split_once("  ").unwrap_or((content, ""));
                 help.flags.push((flag.to_owned(), escape(text.trim())));
             } else {
-                write!(help.flags.last_mut().unwrap().1, " {}", escape(content)).unwrap();
+                let text = &mut help.flags.last_mut().unwrap().1;
+                // The first paragraph has no period.
+                let lacks_period = !text.is_empty()
+                    && !text.ends_with(['.', ':'])
+                    && content.starts_with(char::is_uppercase);
+                let period = if lacks_period { "." } else { "" };
+                write!(text, "{period} {}", escape(content)).unwrap();
             }
         }
         help

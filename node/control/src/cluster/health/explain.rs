@@ -22,7 +22,7 @@ use ipfs_cluster_protocol::{
         time::Time,
     },
     id::{Cid, PeerId, Rev},
-    pin::{Holders, Pin, PinPhase, PinType},
+    pin::{Pin, PinPhase, PinType},
     placement::{Availability, Candidates, Obstacle, PlacementRequest},
     rpc::{PinAttempts, RpcRequest, RpcResponse},
     state::{Member, StateHeader, StateRead, query},
@@ -34,7 +34,7 @@ use tokio::time::{Instant, timeout_at};
 use self::cause::{Facts, HolderFacts, RepairFacts};
 use super::hints::{limit_hint, rule_hint};
 use crate::{
-    cluster::{Cluster, ClusterError},
+    cluster::{Cluster, ClusterError, pins::parts::has_lost_holder},
     monitor::Storage,
     status::StatusTables,
 };
@@ -52,10 +52,20 @@ fn label(member: &Member) -> String {
     }
 }
 
-/// Returns whether a peer of a pin was removed and not replaced yet.
-fn has_lost_holder(pin: &Pin) -> bool {
-    let allocations = u32::try_from(pin.allocations.len()).unwrap_or(u32::MAX);
-    matches!(pin.spec.holders(), Holders::Allocated { .. }) && allocations < pin.target_copies
+fn owner_of_factors(pin: &Pin) -> Option<&'static str> {
+    match (pin.spec.pin_type, &pin.claims) {
+        (PinType::Data, Some(claims)) => (claims.of_tenants > 0).then_some("tenant"),
+        (PinType::Data, None) => None,
+        _ => Some("root"),
+    }
+}
+
+/// Returns the peers that cannot take a replica, with the reasons.
+fn blocked(candidates: &[(Member, Option<Obstacle>)]) -> Vec<(PeerId, Obstacle)> {
+    let blocked = candidates
+        .iter()
+        .filter_map(|(m, why)| Some((m.peer.clone(), (*why)?)));
+    blocked.collect()
 }
 
 /// Returns why each of the members cannot take a replica, or `None` if it can.
@@ -103,10 +113,9 @@ impl Cluster {
             Ok((pin, query::members(state)?, header.repair_paused_until))
         };
         let (pin, members, paused_until) = self.read_state(read).await?;
-        let now = wall_clock();
         let is_holder = |m: &Member| pin.iter().any(|pin| pin.is_held_by(&m.peer));
         let (holding, others): (Vec<_>, Vec<_>) = members.iter().cloned().partition(is_holder);
-        let all = self.0.leader.candidates().await?;
+        let (now, all) = (wall_clock(), self.0.leader.candidates().await?);
         let candidates = obstacles(&all, &others, pin.as_ref());
         let (mut holders, mut peers, mut discovery, mut browsers) = (vec![], vec![], None, None);
         if let Some(pin) = &pin {
@@ -127,9 +136,6 @@ impl Cluster {
         };
         let has_leader = self.0.consensus.leader().borrow().is_some()
             && self.latest_problems().is_none_or(|(_, quorum)| quorum);
-        let each = candidates.iter().map(|(m, why)| (m.peer.clone(), *why));
-        let blocked: Vec<_> = each.filter_map(|(peer, why)| Some((peer, why?))).collect();
-
         let labeled = candidates.iter().map(|(member, why)| (label(member), *why));
         let facts = Facts {
             cid,
@@ -140,22 +146,24 @@ impl Cluster {
             has_leader,
             was_lost: pin.iter().any(|pin| self.0.replicas.is_lost(pin.seq)),
             is_sharded: pin.iter().any(|pin| pin.spec.pin_type != PinType::Data),
-            limit_hint: limit_hint(&self.0.monitor, &blocked, &members),
+            limit_hint: limit_hint(&self.0.monitor, &blocked(&candidates), &members),
             holders,
             candidates: labeled.collect(),
             has_lost_holder,
+            owner_of_factors: pin.as_ref().and_then(owner_of_factors),
+            target_copies: pin.as_ref().map_or(0, |pin| pin.target_copies),
             repair,
             max_size: pin.as_ref().and_then(|pin| pin.spec.placement().max_size),
             unmet_rule: pin.as_ref().and_then(|pin| unmet_rule(&all, &members, pin)),
         };
-        let explained = cause::explain(&facts);
+        let (explained, tally) = (cause::explain(&facts), facts.tally());
         Ok(PinExplanation {
             cid,
             pin: pin.as_ref().map(ApiPin::from),
             size: pin.as_ref().map_or(0, |pin| pin.spec.size),
             class: explained.class,
-            replicas: facts.tally().copies(),
-            minimum: facts.tally().minimum(),
+            replicas: tally.copies(),
+            minimum: tally.minimum(),
             cause: explained.cause,
             message: explained.message,
             hint: explained.hint,
@@ -238,17 +246,6 @@ impl Cluster {
         tables.read(|tables| Some(tables.status(peer, pin.seq, pin.rev)?.0))
     }
 
-    /// Like [`Self::shown_phase`], also if the pin has changed since.
-    fn last_phase(&self, pin: &Pin, peer: &PeerId) -> Option<PinPhase> {
-        let tables = &self.0.tables;
-        tables.read(|tables| Some(tables.status(peer, pin.seq, Rev(0))?.0))
-    }
-
-    /// Returns whether a holder with this phase has a copy, which may contain damage that it has found.
-    fn is_doubted(&self, peer: &PeerId, phase: Option<PinPhase>) -> bool {
-        phase == Some(PinPhase::Pinned) && self.0.monitor.report_of(peer).has_unassigned_damage
-    }
-
     fn explain_holder(
         &self,
         pin: &Pin,
@@ -276,13 +273,17 @@ impl Cluster {
         // A peer that is down never reports on later changes of the pin, such as those of the repair.
         let phase = match is_up {
             true => progress.phase,
-            false => self.last_phase(pin, peer),
+            false => self
+                .0
+                .tables
+                .read(|tables| tables.last_phase(peer, pin.seq)),
         };
         let facts = HolderFacts {
             name: label(member),
             status,
+            is_draining: member.is_draining(),
             has_replica: phase == Some(PinPhase::Pinned),
-            is_doubted: self.is_doubted(peer, phase),
+            has_unassigned_damage: monitor.report_of(peer).has_unassigned_damage,
             is_known: progress.is_known,
             since,
             failed: progress.failed.unwrap_or(0),

@@ -15,7 +15,7 @@ use ipfs_cluster_protocol::{
 };
 
 use crate::{
-    causes::{MAKE_ROOM, NAMED_PEERS_MAX, RECOVER_QUORUM, list, raise_limit},
+    causes::{NAMED_PEERS_MAX, RECOVER_QUORUM, list, make_room, raise_limit},
     cluster::{Cluster, ClusterError},
     monitor::Monitor,
 };
@@ -106,7 +106,7 @@ pub(crate) fn placement_hint(
         others => reasons.push(format!("{others} other peers are also unavailable")),
     }
     let cause = match reasons.as_slice() {
-        [] => MAKE_ROOM.to_owned(),
+        [] => make_room("minimum factor"),
         reasons => reasons.join(", "),
     };
     match cid.to_string().as_str() {

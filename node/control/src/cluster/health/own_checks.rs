@@ -5,7 +5,7 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use ipfs_cluster_ipfs::IpfsError;
+use ipfs_cluster_ipfs::{GUARD_INTERVAL, IpfsError};
 use ipfs_cluster_protocol::{
     api::overview::{ProblemCode, Severity},
     id::{Cid, PinSeq},
@@ -31,8 +31,6 @@ const LOADING_STALLED_AFTER: Duration = Duration::from_secs(1800);
 const LOADING_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time until a peer tells the others of damage.
 const DAMAGE_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval between two checks of the pins that a late request can remove.
-const LATE_INTERVAL: Duration = Duration::from_secs(15);
 /// Interval between two checks of the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -170,7 +168,7 @@ impl Cluster {
     /// Restores the pins that a late request has removed, and ends their guards in time.
     async fn follow_late_requests(&self) {
         loop {
-            sleep(LATE_INTERVAL).await;
+            sleep(GUARD_INTERVAL).await;
             for cid in self.0.ipfs.guarded_cids() {
                 if let Err(error) = self.update_guard(cid).await {
                     tracing::debug!(%cid, %error, "failed to update guard of pin");

@@ -527,10 +527,7 @@ impl Detector<'_> {
                 "{} {lack} replicas, and no peer can store {it}",
                 pin_count(repair.stuck)
             );
-            // The repair restores the former number of copies, up to the maximum.
-            let mut hint = "add a peer, free space, or lower the maximum factor: \
-                            ipfs-cluster-ctl pin set --replication-max N CID"
-                .to_owned();
+            let mut hint = causes::place_stuck_pins();
             if self.has_lost_pins() {
                 hint = format!("{}; otherwise {hint}", causes::REPAIR_BLOCKS);
             }

@@ -10,12 +10,13 @@ use ipfs_cluster_protocol::{
     },
     command::LEVEL_GROWTH,
     id::Cid,
-    pin::{Pin, PinType},
+    pin::Pin,
     rpc::Confirmation,
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::{Instant, sleep_until};
 
+use super::parts::shard_list;
 use crate::cluster::{
     Cluster, ClusterError,
     tenants::{SeenPin, hide_errors},
@@ -71,9 +72,7 @@ impl Cluster {
         deadline: Instant,
     ) -> Result<PinCopies, ClusterError> {
         let spec = self.seen_pin(cid).await?.map(|seen| seen.pin.spec);
-        let sharded = spec.filter(|spec| spec.pin_type == PinType::Meta);
-        let Some((list, name)) = sharded.and_then(|spec| Some((spec.related_cid?, spec.name)))
-        else {
+        let Some((list, name)) = spec.and_then(|spec| Some((shard_list(&spec)?, spec.name))) else {
             return self.wait_for_part(cid, goal, deadline).await;
         };
         let mut worst = self.wait_for_shards(list, goal, deadline).await?;

@@ -6,6 +6,7 @@ mod claims;
 mod copies;
 mod edits;
 mod older_leader;
+pub(super) mod parts;
 pub(super) mod pin_requests;
 mod request_lists;
 pub(super) mod rules;

@@ -29,7 +29,10 @@ use ipfs_cluster_protocol::{
 };
 use roaring::RoaringBitmap;
 
-use super::status::{PinSelection, StatusView, apply_filter};
+use super::{
+    parts::{WorstPart, shard_list},
+    status::{PinSelection, StatusView, apply_filter},
+};
 use crate::{
     cluster::{Cluster, ClusterError, ItemStream, tenants::SeenPin},
     status::{ReplicaIndex, StatusTables, TablesView},
@@ -85,6 +88,12 @@ impl ListPosition {
 }
 
 impl PinList {
+    /// Returns whether a sharded root has the wanted class. The replica index counts each root as replicated.
+    fn selects_root(&self, worst: &WorstPart) -> bool {
+        let wanted = self.conditions.replicas;
+        wanted.is_none() || wanted == worst.class()
+    }
+
     fn is_in_name_order(&self) -> bool {
         self.conditions.name.is_none() && self.conditions.name_prefix.is_some()
     }
@@ -339,8 +348,16 @@ impl Cluster {
         limit: usize,
     ) -> Result<ListPage<Pin>, ClusterError> {
         let status_view = Arc::new(self.status_view(false).await?);
-        self.list_page((list, ""), status_view, from, limit, |seen| Some(seen.pin))
-            .await
+        let page = self.list_page((list, ""), status_view, from, limit, |seen| Some(seen.pin));
+        let mut page = page.await?;
+        if list.conditions.replicas.is_some() {
+            let lists = page.items.iter().filter_map(|pin| shard_list(&pin.spec));
+            let worst = self.worst_parts(lists.collect()).await?;
+            let part = |pin: &Pin| worst.get(&shard_list(&pin.spec)?);
+            page.items
+                .retain(|pin| part(pin).is_none_or(|part| list.selects_root(part)));
+        }
+        Ok(page)
     }
 
     /// Returns a page of a list, with the status of the pins. With `details`, each pin also has its
@@ -404,14 +421,27 @@ impl Cluster {
             Some((
                 ListedPin { info, details },
                 has_tenant.then_some(pin.spec.cid),
+                shard_list(&pin.spec),
             ))
         };
         let ListPage { mut items, next } = self
             .list_page((list, cid_prefix), status_view, from, limit, show)
             .await?;
-        if details && items.iter().any(|(_, cid)| cid.is_some()) {
+        let worst = self.worst_parts(items.iter().filter_map(|(.., shards)| *shards).collect());
+        let worst = worst.await?;
+        items.retain_mut(|(root, _, shards)| {
+            let Some(part) = shards.and_then(|shards| worst.get(&shards)) else {
+                return true;
+            };
+            part.show_in(&mut root.info);
+            if let Some(details) = &mut root.details {
+                details.class = part.class();
+            }
+            list.selects_root(part)
+        });
+        if details && items.iter().any(|(_, cid, _)| cid.is_some()) {
             let add_owners = move |state: &dyn StateRead| {
-                for (pin, cid) in &mut items {
+                for (pin, cid, _) in &mut items {
                     if let Some((details, cid)) = pin.details.as_mut().zip(*cid) {
                         details.owner = first_tenant(state, &cid)?;
                     }
@@ -420,7 +450,7 @@ impl Cluster {
             };
             items = self.read_state(add_owners).await?;
         }
-        let items = items.into_iter().map(|(pin, _)| pin).collect();
+        let items = items.into_iter().map(|(pin, ..)| pin).collect();
         Ok(ListPage { items, next })
     }
 

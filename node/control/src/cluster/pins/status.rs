@@ -1,6 +1,6 @@
 //! Returns the status of pins on all members, and retries failed pins.
 //!
-//! This peer reads its copies of all status tables and sends no request to other peers.
+//! This peer reads its copies of all status tables and asks no other peer for its status.
 //! [`StatusView`] contains the peers whose status is shown.
 //!
 //! Lists are read page by page. If a filter selects few pins, bitmaps find them. The status tables
@@ -36,9 +36,9 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::{Instant, sleep};
 
-use super::{pages, selection::PinList};
+use super::{pages, parts::shard_list, selection::PinList};
 use crate::{
-    cluster::{Cluster, ClusterError, ItemStream, rpc::call_error},
+    cluster::{Cluster, ClusterError, ItemStream, rpc::call_error, tenants::SeenPin},
     monitor::{Monitor, StoreFault},
     status::{StatusTables, TablesView},
 };
@@ -51,26 +51,36 @@ impl Cluster {
     /// Returns the status of one CID on all peers, or only on this peer.
     pub async fn status(&self, cid: Cid, local: bool) -> Result<GlobalPinInfo, ClusterError> {
         let status_view = self.status_view(local).await?;
-        if self.is_limited() {
-            return Ok(match self.seen_pin(cid).await? {
-                Some(seen) => self.seen_status(&seen, &status_view),
-                None => self
-                    .0
-                    .tables
-                    .read(|tables| status_view.unpinned_status(cid, None, tables, wall_clock())),
-            });
-        }
-        let stored = self
-            .read_state(move |state| query::pin_or_tombstone_by_cid(state, &cid))
-            .await?;
-        let now = wall_clock();
-        Ok(self.0.tables.read(|tables| match stored {
-            Some(StoredPin::Live(pin)) => status_view.pin_status(&pin, tables),
-            Some(StoredPin::Tombstone(tombstone)) => {
-                status_view.unpinned_status(cid, Some(&tombstone), tables, now)
+        let (seen, tombstone) = match self.is_limited() {
+            true => (self.seen_pin(cid).await?, None),
+            false => {
+                let stored =
+                    self.read_state(move |state| query::pin_or_tombstone_by_cid(state, &cid));
+                match stored.await? {
+                    Some(StoredPin::Live(pin)) => (
+                        Some(SeenPin {
+                            pin,
+                            is_shared: false,
+                        }),
+                        None,
+                    ),
+                    Some(StoredPin::Tombstone(tombstone)) => (None, Some(tombstone)),
+                    None => (None, None),
+                }
             }
-            None => status_view.unpinned_status(cid, None, tables, now),
-        }))
+        };
+        let Some(seen) = seen else {
+            let (tombstone, now) = (tombstone.as_ref(), wall_clock());
+            return Ok(self
+                .0
+                .tables
+                .read(|tables| status_view.unpinned_status(cid, tombstone, tables, now)));
+        };
+        let mut info = self.seen_status(&seen, &status_view);
+        if let Some(list) = shard_list(&seen.pin.spec) {
+            self.worst_part(list).await?.show_in(&mut info);
+        }
+        Ok(info)
     }
 
     /// Retries a pin on the peers where it failed, lets the other holders hash their copies, and
@@ -406,9 +416,19 @@ impl Cluster {
             pins.map(|pin| status_view.pin_status(pin, tables))
                 .collect()
         });
-        let items = infos
-            .into_iter()
-            .filter_map(|info| apply_filter(filter, info));
+        let lists = pins.items.iter().map(|pin| shard_list(&pin.spec));
+        let shown = infos.into_iter().zip(lists);
+        let shown = Vec::from_iter(
+            shown.filter_map(|(info, list)| Some((apply_filter(filter, info)?, list))),
+        );
+        let worst = self.worst_parts(shown.iter().filter_map(|(_, list)| *list).collect());
+        let worst = worst.await?;
+        let items = shown.into_iter().map(|(mut info, list)| {
+            if let Some(part) = list.and_then(|list| worst.get(&list)) {
+                part.show_in(&mut info);
+            }
+            info
+        });
         Ok(Page {
             items: items.collect(),
             next: pins.next,

@@ -199,8 +199,7 @@ pub(super) async fn find_lost(
     let queries = stream::iter(pins).map(|(seq, cid, mode)| {
         let ipfs = ipfs.clone();
         async move {
-            let found = ipfs.pin_mode(cid).await?;
-            let is_pinned = found.is_some_and(|found| found.covers(mode));
+            let is_pinned = ipfs.has_copy(cid, mode).await?;
             let is_lost = !is_pinned || (checks_content && lacks_content(&ipfs, cid).await?);
             Ok(is_lost.then_some(seq.0))
         }

@@ -50,6 +50,10 @@ pub(super) struct Facts {
     pub(super) candidates: Vec<(String, Option<Obstacle>)>,
     /// Whether a peer with a replica was removed and not replaced yet.
     pub(super) has_lost_holder: bool,
+    /// Number of copies that the repair restores.
+    pub(super) target_copies: u32,
+    /// Owner whose replication factors `pin set` of this CID does not change.
+    pub(super) owner_of_factors: Option<&'static str>,
     pub(super) repair: RepairFacts,
     /// Size limit of the pin in bytes.
     pub(super) max_size: Option<u64>,
@@ -62,10 +66,11 @@ pub(super) struct Facts {
 pub(super) struct HolderFacts {
     pub(super) name: String,
     pub(super) status: ReplicaStatus,
+    pub(super) is_draining: bool,
     /// Whether the last known status is a complete replica.
     pub(super) has_replica: bool,
-    /// Whether the copy may contain damage that the peer has found.
-    pub(super) is_doubted: bool,
+    /// Whether any copy of the peer may contain damage that it has found.
+    pub(super) has_unassigned_damage: bool,
     /// Whether the status table of the peer is known.
     pub(super) is_known: bool,
     /// Start of the status.
@@ -202,25 +207,53 @@ impl Facts {
         Some((PinCause::QuorumLost, message, hint))
     }
 
+    /// Returns the step with which the repair needs only this number of peers.
+    fn accept_fewer(&self, peers: u32) -> Step {
+        let factor = match peers < self.tally().minimum() {
+            true => "minimum and the maximum factor",
+            false => "maximum factor",
+        };
+        let (step, cid) = (causes::make_room(factor), self.cid);
+        Step::write(match self.owner_of_factors {
+            _ if peers == 0 => "add a peer, or end the drain with `peers uncordon`".to_owned(),
+            Some(owner) => format!("{step} of its {owner}"),
+            None => format!("{step}: ipfs-cluster-ctl pin set --replication-max {peers} {cid}"),
+        })
+    }
+
+    /// Describes why fewer peers can store the pin than its minimum, or else than the repair needs.
     fn no_target(&self) -> Option<Texts> {
         if !matches!(self.rule, Some(Holders::Allocated { .. })) {
             return None;
         }
-        let able = self.candidates.iter().filter(|(_, why)| why.is_none());
-        let responding = self
-            .holders
-            .iter()
-            .filter(|holder| holder.status != ReplicaStatus::Down);
-        let able = able.count() + responding.count();
-        let minimum = self.tally().minimum();
-        if able >= usize::try_from(minimum).unwrap_or(usize::MAX) {
+        let tally = self.tally();
+        let is_replicated = tally.class() == ReplicaClass::Replicated;
+        let holders = self.holders.iter().map(|holder| {
+            let obstacle = match holder.status {
+                ReplicaStatus::Down => Some(Obstacle::Down),
+                _ => (is_replicated && holder.is_draining).then_some(Obstacle::Draining),
+            };
+            (holder.name.as_str(), obstacle)
+        });
+        let peers = holders.chain(
+            self.candidates
+                .iter()
+                .map(|(name, why)| (name.as_str(), *why)),
+        );
+        let able = peers.clone().filter(|(_, why)| why.is_none()).count();
+        let able = u32::try_from(able).unwrap_or(u32::MAX);
+        let (subject, needed, make_room) = match is_replicated {
+            true => ("repair", self.target_copies, self.accept_fewer(able)),
+            false => (
+                "pin",
+                tally.minimum(),
+                causes::make_room("minimum factor").into(),
+            ),
+        };
+        if able >= needed {
             return None;
         }
-        let down = self.with_status(ReplicaStatus::Down).into_iter();
-        let down = down.map(|holder| (holder.name.as_str(), Obstacle::Down));
-        let others = self.candidates.iter();
-        let others = others.filter_map(|(name, why)| Some((name.as_str(), (*why)?)));
-        let obstacles: Vec<(&str, Obstacle)> = down.chain(others).collect();
+        let obstacles = Vec::from_iter(peers.filter_map(|(name, why)| Some((name, why?))));
         let named = obstacles.iter().take(NAMED_PEERS_MAX);
         let named = named.map(|(name, why)| format!("{name} {}", why.predicate()));
         let named = named.collect::<Vec<_>>().join(", ");
@@ -229,19 +262,16 @@ impl Facts {
             n if n > NAMED_PEERS_MAX => format!(": {named}, …"),
             _ => format!(": {named}"),
         };
-        let peers = if minimum == 1 { "peer" } else { "peers" };
-        let message = format!("the pin needs {minimum} {peers}, only {able} can store it{reasons}");
+        let peers = if needed == 1 { "peer" } else { "peers" };
+        let message =
+            format!("the {subject} needs {needed} {peers}, only {able} can store it{reasons}");
         let down = obstacles.iter().filter(|(_, why)| *why == Obstacle::Down);
         let down: Vec<&str> = down.map(|(name, _)| *name).collect();
         let hint = match down.as_slice() {
-            [] => self
-                .limit_hint
-                .as_deref()
-                .unwrap_or(causes::MAKE_ROOM)
-                .to_owned(),
-            down => format!("start {}", list(down, "or")),
+            [] => self.limit_hint.clone().map_or(make_room, Step::from),
+            down => format!("start {}", list(down, "or")).into(),
         };
-        Some((PinCause::NoTarget, message, hint.into()))
+        Some((PinCause::NoTarget, message, hint))
     }
 
     fn silent_holder(&self) -> Option<Texts> {
@@ -396,7 +426,7 @@ fn no_block(failed: &[&HolderFacts], provide: Step) -> Texts {
 pub(super) fn explain(facts: &Facts) -> Explained {
     let (cause, mut message, mut step) = first_cause(facts);
     let mut holders = facts.holders.iter();
-    if let Some(holder) = holders.find(|it| it.is_doubted) {
+    if let Some(holder) = holders.find(|it| it.has_replica && it.has_unassigned_damage) {
         message = causes::with_doubt(&message, &holder.name);
         if cause == PinCause::Replicated {
             step = causes::CHECK_COPIES.into();
@@ -432,11 +462,14 @@ fn first_cause(facts: &Facts) -> Texts {
         ReplicaClass::Replicated => {
             let replicas = tally.copies();
             let message = match (rule, replicas) {
-                (Holders::NoPeer, _) => "the parts of the content have their own pins".to_owned(),
+                (Holders::NoPeer, _) => "the parts of the content have enough copies".to_owned(),
                 (_, 1) => "1 peer has the content".to_owned(),
                 _ => format!("{replicas} peers have the content"),
             };
-            (PinCause::Replicated, message, "".into())
+            match facts.no_target() {
+                Some((_, lack, step)) => (PinCause::Replicated, format!("{message}; {lack}"), step),
+                None => (PinCause::Replicated, message, "".into()),
+            }
         }
         _ if facts.lacks_provider() => facts.disk_full().unwrap_or_else(|| facts.progress()),
         _ => facts

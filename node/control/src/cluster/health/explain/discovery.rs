@@ -77,8 +77,11 @@ fn next_step(status: DiscoveryStatus, cid: Cid) -> String {
         DiscoveryStatus::Disabled => {
             "to announce pins, set Routing.Type to autoclient in ipfs_connector.embedded"
         }
-        DiscoveryStatus::Sharded => "unpin the content, and add it again without shards",
-        DiscoveryStatus::Announced | DiscoveryStatus::NoReplica | DiscoveryStatus::Unknown => "",
+        // Sharded content would need an unpin, which no hint may suggest for what can be the only copy.
+        DiscoveryStatus::Sharded
+        | DiscoveryStatus::Announced
+        | DiscoveryStatus::NoReplica
+        | DiscoveryStatus::Unknown => "",
     };
     hint.to_owned()
 }
@@ -145,7 +148,7 @@ mod tests {
             ),
             (
                 DiscoveryStatus::Sharded,
-                "sharded content is not announced (unpin",
+                "sharded content is not announced ()",
             ),
         ] {
             let text = text(&[("peer1", status.into()), ("peer2", status.into())]);

@@ -1,4 +1,4 @@
-//! Explains sharded content by its worst part, because no peer stores the root.
+//! Explains sharded content by its worst part.
 
 use ipfs_cluster_protocol::{
     api::{
@@ -6,14 +6,15 @@ use ipfs_cluster_protocol::{
         overview::ReplicaClass,
     },
     id::Cid,
-    pin::{Pin, PinPhase, PinType},
     state::{StateRead, query},
 };
 
-use super::{Member, PEERS_TIMEOUT};
 use crate::{
     causes::{CHECK_COPIES, UNASSIGNED_DAMAGE, restore_content, with_doubt},
-    cluster::{Cluster, ClusterError, add::sharded::read_shard_list},
+    cluster::{
+        Cluster, ClusterError,
+        pins::parts::{PartState, shard_list},
+    },
 };
 
 /// Maximum number of claims in an explanation.
@@ -24,11 +25,8 @@ impl Cluster {
     pub async fn explain(&self, cid: Cid) -> Result<PinExplanation, ClusterError> {
         let read = move |state: &dyn StateRead| query::pin_by_cid(state, &cid);
         let spec = self.read_state(read).await?.map(|pin| pin.spec);
-        let pin_type = spec.as_ref().map_or(PinType::Data, |spec| spec.pin_type);
         let mut explained = self.explain_pin(cid).await?;
-        if pin_type == PinType::Meta
-            && let Some(list) = spec.and_then(|spec| spec.related_cid)
-        {
+        if let Some(list) = spec.as_ref().and_then(shard_list) {
             explained = self.explain_parts(explained, list).await?;
         }
         let read = move |state: &dyn StateRead| query::claims_page(state, &cid, None, CLAIMS_MAX);
@@ -43,66 +41,54 @@ impl Cluster {
         mut root: PinExplanation,
         list: Cid,
     ) -> Result<PinExplanation, ClusterError> {
-        let shards = self.read_shards(list).await;
-        let is_listed = shards.is_some();
-        let mut parts = shards.unwrap_or_default();
-        parts.push(list);
-        let cids = parts.clone();
-        let read = move |state: &dyn StateRead| query::pins_by_cid(state, &cids);
-        let pins = self.read_state(read).await?;
-        let mut members = self.members().await?.into_iter();
-        // Only the holders of one part are asked, so any other holder may have its copy by now.
-        let doubted = members.find(|Member { peer, .. }| {
-            self.is_doubted(peer, Some(PinPhase::Pinned))
-                && pins.iter().flatten().any(|pin| pin.is_held_by(peer))
-        });
-        let parts = parts.into_iter().zip(pins);
-        let worst = parts.max_by_key(|(_, pin)| self.urgency(pin.as_ref()));
-        let mut part = self.explain_pin(worst.map_or(list, |(cid, _)| cid)).await?;
-        if part.cause == PinCause::Replicated {
-            if !is_listed {
-                (root.class, root.cause) = (None, PinCause::Unknown);
-                root.message = format!("the parts are unknown: failed to read shard list {list}");
-                "retry in a few seconds, or use another peer".clone_into(&mut root.hint);
-            } else if let Some(member) = doubted {
-                root.message = with_doubt(&root.message, &super::label(&member));
-                CHECK_COPIES.clone_into(&mut root.hint);
+        let worst = self.worst_part(list).await?;
+        root.candidates.clear();
+        let mut explained = match worst.state {
+            PartState::Replicated => root,
+            PartState::Unread => unknown(root, &format!("failed to read shard list {list}")),
+            _ => match self.explain_pin(worst.cid).await? {
+                // The holders of the other parts were not asked.
+                part if part.cause == PinCause::Replicated => {
+                    unknown(root, "their copies have just changed")
+                }
+                part => with_part(root, part),
+            },
+        };
+        if let Some(name) = worst
+            .doubted
+            .filter(|_| !explained.message.contains(UNASSIGNED_DAMAGE))
+        {
+            explained.message = with_doubt(&explained.message, &name);
+            if explained.cause == PinCause::Replicated {
+                CHECK_COPIES.clone_into(&mut explained.hint);
             }
-            return Ok(root);
         }
-        if let Some(member) = doubted.filter(|_| !part.message.contains(UNASSIGNED_DAMAGE)) {
-            part.message = with_doubt(&part.message, &super::label(&member));
-        }
-        if part.cause == PinCause::NotPinned {
-            part.class = Some(ReplicaClass::Unavailable);
-            part.hint = restore_content(true).to_string();
-        }
-        Ok(PinExplanation {
-            message: format!("part {}: {}", part.cid, part.message),
-            cid: root.cid,
-            pin: root.pin,
-            size: root.size,
-            discovery: root.discovery,
-            browsers: root.browsers,
-            ..part
-        })
+        Ok(explained)
     }
+}
 
-    /// Returns the shards in a list, unless no peer sends the list in time.
-    pub(crate) async fn read_shards(&self, list: Cid) -> Option<Vec<Cid>> {
-        let shards = read_shard_list(&self.0.ipfs, list, PEERS_TIMEOUT);
-        shards.await.ok()
+fn unknown(root: PinExplanation, reason: &str) -> PinExplanation {
+    PinExplanation {
+        class: None,
+        cause: PinCause::Unknown,
+        message: format!("the parts are unknown: {reason}"),
+        hint: "retry in a few seconds, or use another peer".to_owned(),
+        ..root
     }
+}
 
-    /// Returns a number that grows with the risk for a part. `None` is a part without a pin.
-    fn urgency(&self, part: Option<&Pin>) -> u8 {
-        let Some(part) = part else { return 4 };
-        match self.0.replicas.class_of(part.seq) {
-            _ if self.0.replicas.is_lost(part.seq) => 5,
-            Some(ReplicaClass::Unavailable) => 3,
-            Some(ReplicaClass::UnderReplicated) => 2,
-            Some(ReplicaClass::Pending) | None => 1,
-            Some(ReplicaClass::Replicated) => 0,
-        }
+fn with_part(root: PinExplanation, mut part: PinExplanation) -> PinExplanation {
+    if part.cause == PinCause::NotPinned {
+        part.class = Some(ReplicaClass::Unavailable);
+        part.hint = restore_content(true).to_string();
+    }
+    PinExplanation {
+        message: format!("part {}: {}", part.cid, part.message),
+        cid: root.cid,
+        pin: root.pin,
+        size: root.size,
+        discovery: root.discovery,
+        browsers: root.browsers,
+        ..part
     }
 }

@@ -417,7 +417,7 @@ fn no_problem_offers_write_without_quorum() {
                 !hint.is_empty() && !causes::names_write(&hint),
                 "{code}: {hint}"
             );
-            assert_ne!(hint, causes::MAKE_ROOM);
+            assert!(!hint.contains(&causes::make_room("")), "{hint}");
         }
     }
 }

@@ -160,6 +160,9 @@ impl Fetch {
         *owned = old.as_ref().map(|old| old.entry.size);
         let before = shared.ipfs.pin_mode(cid).await.map_err(node_error)?;
         let is_pinned = before.is_some_and(|mode| mode.covers(self.entry.mode));
+        if is_pinned && let Err(error) = shared.ipfs.check_guard(cid) {
+            return Err(FetchError::OfPin(error.to_string()));
+        }
         let is_foreign = old.is_none() && !self.adopts;
         if is_foreign && is_pinned {
             return Ok(());

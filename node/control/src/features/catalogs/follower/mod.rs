@@ -254,6 +254,7 @@ async fn open_node(
             ..KuboTimeouts::default()
         };
         let kubo = Kubo::new(addr.clone(), env, timeouts);
+        let kubo = kubo.with_request_file(&config.dir, env).await;
         return Ok((
             Arc::new(kubo.clone().with_denylist(denylist)),
             Node::Kubo(kubo),

@@ -5,11 +5,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    future::ready,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
+use ipfs_cluster_ipfs::GUARD_INTERVAL;
 use ipfs_cluster_protocol::{
     catalog::CatalogEntry,
     mutation::{Mutation, is_injected},
@@ -75,7 +77,7 @@ pub(super) struct Pins<'a> {
     plan: Option<Plan>,
     /// Version of the denylist in the plan.
     rules: u64,
-    /// Pins that the node has, but that need an attempt: to adopt or to complete them.
+    /// Pins that the node has listed, but that need an attempt: to adopt, complete or restore them.
     unfinished: BTreeSet<Rank>,
     /// Whether a pin to adopt has no size yet.
     adoption_waits: bool,
@@ -93,6 +95,7 @@ pub(super) struct Pins<'a> {
     /// Owned pins that are not selected.
     kept: BTreeSet<Rank>,
     compared_at: Instant,
+    guards_due_at: Instant,
     /// Number of damage reports of the node before the last check.
     checked_damage: u64,
     collection: Collection,
@@ -140,6 +143,7 @@ impl<'a> Pins<'a> {
             errors: BTreeMap::new(),
             kept: BTreeSet::new(),
             compared_at: Instant::now(),
+            guards_due_at: Instant::now(),
             checked_damage: 0,
             collection: Collection::default(),
         };
@@ -170,6 +174,7 @@ impl<'a> Pins<'a> {
                 self.apply_plan(*adopts).await?;
             }
             if is_tick {
+                self.update_guards().await?;
                 self.unpin_due().await?;
                 self.resume_waiting();
             }
@@ -224,11 +229,44 @@ impl<'a> Pins<'a> {
         self.forget_missing().await.map(|()| true)
     }
 
-    /// Ends the ownership of the pins that the node lacks.
+    /// Queues the pins that a late request has removed, and ends their guards in time.
+    async fn update_guards(&mut self) -> Result<(), FollowError> {
+        if Instant::now() < self.guards_due_at {
+            return Ok(());
+        }
+        for (rank, cid) in self.inventory.guarded(self.shared) {
+            let is_owned =
+                self.inventory.owned.contains_key(&rank) || self.running.contains_key(&rank);
+            let slot = self.plan.as_mut().and_then(|plan| plan.slot(&rank));
+            let wanted = slot
+                .as_ref()
+                .map(|slot| slot.mode)
+                .or(is_owned.then_some(PinMode::Direct));
+            let update = self
+                .shared
+                .ipfs
+                .update_guard(cid, Box::pin(ready(Ok(wanted))));
+            if !update.await.map_err(node_error)?
+                && let Some(slot) = slot.filter(|slot| slot.progress == Progress::Pinned)
+            {
+                slot.progress = Progress::Queued;
+                self.first_attempts.pages.insert(slot.page);
+                self.unfinished.insert(rank);
+            }
+        }
+        self.guards_due_at = Instant::now() + GUARD_INTERVAL;
+        Ok(())
+    }
+
+    /// Ends the ownership of the pins that the node lacks, unless a guard may keep their blocks.
     async fn forget_missing(&mut self) -> Result<(), FollowError> {
+        let guarded = self.inventory.guarded(self.shared);
         let Inventory { owned, present, .. } = &self.inventory;
-        let is_missing =
-            |rank: &&Rank| !present.contains_key(*rank) && !self.running.contains_key(*rank);
+        let is_missing = |rank: &&Rank| {
+            !present.contains_key(*rank)
+                && !self.running.contains_key(*rank)
+                && !guarded.contains_key(*rank)
+        };
         let missing = Vec::from_iter(owned.keys().filter(is_missing).copied());
         self.release(missing, false).await
     }
@@ -273,6 +311,10 @@ impl<'a> Pins<'a> {
     /// Queues the missing pins of a new plan.
     async fn apply_plan(&mut self, adopts: bool) -> Result<(), FollowError> {
         (self.first_attempts, self.retries, self.adoption_waits) = Default::default();
+        for (rank, cid) in self.inventory.guarded(self.shared) {
+            self.unfinished
+                .extend(self.shared.ipfs.check_guard(cid).is_err().then_some(rank));
+        }
         let (Some(plan), owned) = (&mut self.plan, &mut self.inventory.owned) else {
             return Ok(());
         };

@@ -217,6 +217,12 @@ impl Inventory {
             .is_some_and(|present| present.covers(mode))
     }
 
+    /// Returns the pins that a late request can remove.
+    pub(super) fn guarded(&self, shared: &Shared) -> BTreeMap<Rank, Cid> {
+        let cids = shared.ipfs.guarded_cids().into_iter();
+        cids.map(|cid| (self.rank(&cid), cid)).collect()
+    }
+
     /// Returns the slot of an entry, or the reason why it can get none.
     fn candidate(&self, shared: &Shared, entry: &CatalogEntry) -> Result<Slot, PinState> {
         let (cid, denylist) = (entry.cid.to_bytes(), shared.ipfs.denylist());
@@ -333,6 +339,10 @@ impl Inventory {
                     each(entry, state)?;
                 }
             }
+        }
+        // A guard keeps the blocks of a pin that a late request has removed.
+        for rank in self.guarded(shared).into_keys() {
+            self.present.entry(rank).or_insert(PinMode::Recursive);
         }
         seen.iter().for_each(|rank| _ = self.present.remove(rank));
         let scan = shared.store.scan(OWNED, |key, value| {

@@ -11,8 +11,9 @@ fn holder(n: u8, status: ReplicaStatus) -> HolderFacts {
         name: format!("peer{n}"),
         status,
         has_replica: status == Pinned,
-        is_doubted: false,
+        has_unassigned_damage: false,
         is_known: true,
+        is_draining: false,
         since: Some(Timestamp(NOW.0 - 252_000)),
         failed: 0,
         blocks: Some(0),
@@ -38,6 +39,8 @@ fn facts(statuses: [ReplicaStatus; 2]) -> Facts {
         holders: vec![holder(1, statuses[0]), holder(2, statuses[1])],
         candidates: vec![("peer3".to_owned(), None)],
         has_lost_holder: false,
+        target_copies: 2,
+        owner_of_factors: None,
         repair: RepairFacts::Active,
         max_size: None,
         unmet_rule: None,
@@ -111,6 +114,24 @@ fn missing_targets_are_listed_with_their_obstacles() {
     facts.holders.pop();
     facts.has_lost_holder = true;
     let end = "(add a peer, free space, or lower the minimum factor)";
+    assert!(text(&facts).ends_with(end), "{}", text(&facts));
+    facts.rule = Some(Holders::Allocated { min: 1, max: 2 });
+    let expected = format!(
+        "replicated replicated: 1 peer has the content; the repair needs 2 peers, only 1 can store it: peer3 is \
+         cordoned, peer4 has no free space (add a peer, free space, or lower the maximum factor: \
+         ipfs-cluster-ctl pin set --replication-max 1 {})",
+        cid(1)
+    );
+    assert_eq!(text(&facts), expected);
+}
+
+#[test]
+fn stuck_drain_of_a_shard_names_its_root() {
+    let mut facts = facts([Pinned, Pinned]);
+    facts.candidates.clear();
+    (facts.holders[1].is_draining, facts.owner_of_factors) = (true, Some("root"));
+    let end = "only 1 can store it: peer2 is draining (add a peer, free space, or lower the minimum and the maximum \
+               factor of its root)";
     assert!(text(&facts).ends_with(end), "{}", text(&facts));
 }
 
