@@ -148,8 +148,7 @@ async fn list_mutable_files(service: &Service, origins: &[String], intake: &mut 
         );
         let gap = match service.client().post::<Value>(&entry).await {
             Ok(_) => Some(spared_entry()),
-            // The root has no such link.
-            Err(e) if matches!(e.error, Error::Api { code: 500, .. }) => None,
+            Err(e) if e.error.to_string().contains("no link named") => None,
             Err(e) => {
                 let problem = format!("the mutable files are unknown: {}", e.error);
                 Some((problem, "repeat the command".to_owned()))

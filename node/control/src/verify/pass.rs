@@ -323,6 +323,7 @@ impl Run<'_> {
             return Ok(Examined::Gone);
         };
         let (cluster, cid) = (self.cluster, pin.spec.cid);
+        // A pin without its guard counts as no copy, but its blocks can be verified.
         let mode = cluster.ipfs().pin_mode(cid).await?;
         if !mode.is_some_and(|mode| mode.covers(pin.spec.mode)) {
             return Ok(self.examine_absent(&pin).await);

@@ -232,6 +232,14 @@ impl Kubo {
         self.late.as_deref().map_or_else(Vec::new, cids)
     }
 
+    /// Returns the CID of the current guard of a pin. Kubo may have refused it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn guard_of(&self, cid: Cid) -> Option<Cid> {
+        let guard = self.late.as_ref()?.unanswered(cid)?.guards.current?;
+        Some(guard.block(cid).cid)
+    }
+
     /// Returns the CIDs of the guards that may exist.
     pub(super) fn guard_pins(&self) -> BTreeSet<Cid> {
         let mut pins = BTreeSet::new();
@@ -247,12 +255,8 @@ impl Kubo {
     /// Returns the mode of a pin, after adding its guard if it needs one.
     pub(super) async fn guarded_pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
         let found = self.stored_pin_mode(cid).await?;
-        let Some(late) = self.late_requests(cid) else {
+        let Some((mode, late)) = found.zip(self.late_requests(cid)) else {
             return Ok(found);
-        };
-        let Some(mode) = found else {
-            late.state.lock().set_refusal(cid, None);
-            return Ok(None);
         };
         let _turn = late.turn.lock().await;
         let Some(request) = late.unanswered(cid).filter(Unanswered::may_arrive) else {
@@ -315,12 +319,12 @@ impl Kubo {
         let has_arrived = || late.unanswered(cid).is_some_and(|it| !it.may_arrive());
         let had_arrived = has_arrived();
         let found = self.stored_pin_mode(cid).await?;
+        if found.is_none() {
+            late.state.lock().set_refusal(cid, None);
+        }
         let wanted = wanted.await?;
         let is_kept = wanted.is_none_or(|wanted| found.is_some_and(|mode| mode.covers(wanted)));
-        let has_guard = late
-            .unanswered(cid)
-            .is_some_and(|it| it.guards.current.is_some());
-        let ends = (is_kept || !has_guard) && had_arrived && has_arrived();
+        let ends = (is_kept || self.guard_of(cid).is_none()) && had_arrived && has_arrived();
         if ends || wanted.is_none() && found.is_none() {
             late.state.lock().replace_guard(cid, None);
         }

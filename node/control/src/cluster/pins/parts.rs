@@ -33,11 +33,11 @@ const CONCURRENT_LISTS: usize = 16;
 pub(crate) enum PartState {
     Replicated,
     Pending,
-    /// The part is the list of the shards, and it was not read in time.
-    Unread,
     /// A holder has failed to fetch a pending part.
     Failing,
     UnderReplicated,
+    /// The part is the list of the shards, and it was not read in time.
+    Unread,
     Unavailable,
     NotPinned,
     Lost,

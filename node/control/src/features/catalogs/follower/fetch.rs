@@ -196,7 +196,9 @@ impl Fetch {
         if let Err(error) = self.pin(shared).await {
             // Otherwise a later pin of the user would pass for this one.
             let after = shared.ipfs.pin_mode(cid).await.map_err(node_error)?;
-            if after.is_none() && before.is_none() || old.is_none() && after == before {
+            // A guard may keep the blocks of an owned pin. The next comparison shows that.
+            let is_absent = after.is_none() && before.is_none() && shared.guard_of(cid).is_none();
+            if is_absent || old.is_none() && after == before {
                 *owned = None;
                 shared.store.write(store::removal(rank).into()).await?;
             }

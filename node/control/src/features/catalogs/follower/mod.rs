@@ -94,6 +94,13 @@ impl Shared {
         });
     }
 
+    fn guard_of(&self, cid: Cid) -> Option<Cid> {
+        match &self.node {
+            Node::Kubo(kubo) => kubo.guard_of(cid),
+            Node::Embedded(_) => None,
+        }
+    }
+
     async fn set_aside(&self, cause: String) -> Result<(), FollowError> {
         self.version.send_replace(None);
         self.store.set_aside(cause).await

@@ -258,14 +258,14 @@ impl<'a> Pins<'a> {
         Ok(())
     }
 
-    /// Ends the ownership of the pins that the node lacks, unless a guard may keep their blocks.
+    /// Ends the ownership of the pins that the node lacks, unless a guard keeps their blocks.
     async fn forget_missing(&mut self) -> Result<(), FollowError> {
-        let guarded = self.inventory.guarded(self.shared);
+        let guarded = self.inventory.kept_by_guards(self.shared);
         let Inventory { owned, present, .. } = &self.inventory;
         let is_missing = |rank: &&Rank| {
             !present.contains_key(*rank)
                 && !self.running.contains_key(*rank)
-                && !guarded.contains_key(*rank)
+                && !guarded.contains(*rank)
         };
         let missing = Vec::from_iter(owned.keys().filter(is_missing).copied());
         self.release(missing, false).await

@@ -223,6 +223,14 @@ impl Inventory {
         cids.map(|cid| (self.rank(&cid), cid)).collect()
     }
 
+    /// Returns the pins whose guard the node has listed. It keeps their blocks, also after a late request.
+    pub(super) fn kept_by_guards(&self, shared: &Shared) -> BTreeSet<Rank> {
+        let is_listed = |guard| self.present.contains_key(&self.rank(&guard));
+        let guarded = self.guarded(shared).into_iter();
+        let kept = guarded.filter(|(_, cid)| shared.guard_of(*cid).is_some_and(is_listed));
+        kept.map(|(rank, _)| rank).collect()
+    }
+
     /// Returns the slot of an entry, or the reason why it can get none.
     fn candidate(&self, shared: &Shared, entry: &CatalogEntry) -> Result<Slot, PinState> {
         let (cid, denylist) = (entry.cid.to_bytes(), shared.ipfs.denylist());
@@ -327,7 +335,13 @@ impl Inventory {
                     let rank = self.rank(&entry.cid);
                     let state = match plan.position(&rank).map(|at| plan.slots[at]) {
                         Some(slot) if slot.page != page => continue,
-                        Some(slot) if slot.progress == Progress::Pinned => PinState::Pinned,
+                        Some(slot) if slot.progress == Progress::Pinned => {
+                            match shared.ipfs.check_guard(entry.cid) {
+                                Ok(()) => PinState::Pinned,
+                                // An export still needs it.
+                                Err(_) => PinState::Kept,
+                            }
+                        }
                         Some(_) => PinState::Queued,
                         None if self.has(&rank, entry.mode) => PinState::Surplus,
                         None => self
@@ -340,8 +354,7 @@ impl Inventory {
                 }
             }
         }
-        // A guard keeps the blocks of a pin that a late request has removed.
-        for rank in self.guarded(shared).into_keys() {
+        for rank in self.kept_by_guards(shared) {
             self.present.entry(rank).or_insert(PinMode::Recursive);
         }
         seen.iter().for_each(|rank| _ = self.present.remove(rank));
