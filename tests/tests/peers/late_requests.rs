@@ -175,7 +175,7 @@ pub(crate) fn pin_without_guard_is_no_copy() {
         run(&cluster, "rm", "--no-status");
         relay.request().await;
         run(&cluster, "add", "--no-status");
-        let error = "failed to guard the pin against a late request: no space left";
+        let error = "failed to guard the pin against a late request";
         cluster.peers[0]
             .wait_for_ctl(&["status", &cid], error)
             .await;

@@ -40,6 +40,14 @@ fn write_file(peer: &Peer) -> (String, Vec<u8>) {
     (path.to_str().unwrap().to_owned(), data)
 }
 
+/// Returns the root, which is not the last line of the response.
+async fn add_sharded(peer: &Peer, data: &[u8]) -> String {
+    let response = http::upload(peer.rest_port(), "/add?shard=true", data).await;
+    let lines = response.unwrap().items().unwrap();
+    let root = lines.iter().find(|line| line["name"] == "f").unwrap();
+    root["cid"].as_str().unwrap().to_owned()
+}
+
 /// Deletes the file of the block with some bytes, as a check of the file system would. Kubo keeps its pins.
 fn delete_block_file(kubo: &KuboDaemon, bytes: &[u8]) {
     let dirs = fs::read_dir(kubo.repo().join("blocks")).unwrap().flatten();
@@ -350,7 +358,7 @@ pub(crate) fn status_after_shared_damage() {
         for cid in [&whole, &folder, &file] {
             pin_on(peer, cid, &["--wait"]);
         }
-        let sharded = http::add(peer.rest_port(), "shard=true", &random_bytes(400_000)).await;
+        let sharded = add_sharded(peer, &random_bytes(400_000)).await;
         delete_block_file(&kubo, &data[300_000..300_032]);
         assert_eq!(peer.ctl(&["verify", &folder]).0, 4);
         let doubt = "PINNED: the peer has found damage";
@@ -383,7 +391,7 @@ pub(crate) fn status_of_lost_shard() {
         let kubo = KuboDaemon::offline();
         let cluster = start(1, from_ref(&kubo)).await;
         let (peer, data) = (&cluster.peers[0], random_bytes(400_000));
-        let root = http::add(peer.rest_port(), "shard=true", &data).await;
+        let root = add_sharded(peer, &data).await;
         let (explain, replicated) = (
             ["pin", "explain", &root],
             ["pin", "ls", "--replicas", "replicated"],

@@ -98,7 +98,7 @@ impl Help {
             .output();
         let text = String::from_utf8(output.unwrap().stdout).unwrap();
         let (mut help, mut section) = (Self::default(), "about");
-        for line in text.lines() {
+        for (before, line) in std::iter::once("").chain(text.lines()).zip(text.lines()) {
             let (content, indent) = (line.trim(), line.len() - line.trim_start().len());
             if let Some(usage) = line.strip_prefix("Usage: ") {
                 (help.usage, section) = (usage.to_owned(), "usage");
@@ -121,7 +121,7 @@ impl Help {
             } else {
                 let text = &mut help.flags.last_mut().unwrap().1;
                 // The first paragraph has no period.
-                let lacks_period = !text.is_empty()
+                let lacks_period = before.trim().is_empty()
                     && !text.ends_with(['.', ':'])
                     && content.starts_with(char::is_uppercase);
                 let period = if lacks_period { "." } else { "" };
