@@ -25,7 +25,7 @@ use crate::{
     exit::{CommandError, ExitReason},
     output::{
         Encoding,
-        maintenance::{Cordon, DrainPreview, RepairStatus, drain_progress},
+        maintenance::{Cordon, DrainPreview, LOWER_FACTORS, RepairStatus, drain_progress},
         table::{peer_label, printable},
     },
 };
@@ -328,8 +328,9 @@ impl CommandContext {
                     false => String::new(),
                 };
                 eprintln!(
-                    "{}\nnext: {repair}add a peer, free space, or lower their minimum factor",
-                    drain_progress(left)
+                    "{}\nnext: {repair}add a peer, free space, or {}",
+                    drain_progress(left),
+                    LOWER_FACTORS
                 );
                 return Ok(ExitReason::ProblemFound);
             }

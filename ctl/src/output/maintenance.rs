@@ -19,6 +19,10 @@ use super::{
     units::{self, counted},
 };
 
+/// Next step for pins with too many copies. A lower minimum alone would leave the repair without a target.
+pub(crate) const LOWER_FACTORS: &str =
+    "lower their factors with `pin set --replication-max N`, for CIDs or `--where-name`";
+
 /// Cordoned peer with the effects of a stop.
 #[derive(Debug, Serialize)]
 pub(crate) struct Cordon<'a> {
@@ -189,9 +193,13 @@ fn unmovable_pins(impact: &DrainImpact) -> String {
         1 => "1 remains".to_owned(),
         n => format!("{n} remain"),
     };
+    let lower = match impact.remaining_peers {
+        0 => String::new(),
+        _ => format!(", or {LOWER_FACTORS}"),
+    };
     format!(
         "{} of {} examined pins cannot move: they need {peers} and {remain}.\n\
-         next: add a peer, or lower their minimum factor\n",
+         next: add a peer{lower}\n",
         format_count(impact.no_target),
         format_count(impact.examined),
     )
@@ -285,7 +293,7 @@ fn stuck_pins(report: &RepairReport) -> String {
         }
         let _ = writeln!(
             out,
-            "next: see the cause with `ipfs-cluster-ctl pin explain {first}`"
+            "next: add a peer, free space, or {LOWER_FACTORS}; see the cause with `ipfs-cluster-ctl pin explain {first}`"
         );
     }
     out
@@ -380,7 +388,7 @@ If you stop it now, the cluster keeps its quorum (2 of 3 voters).
         let expected = "\
 peer2 has 802,930 pins, about 1.9 TB to move; the other peers have 5.9 TB free. At 100 pins/s this takes about 2h14m.
 3 of 10,000 examined pins cannot move: they need 3 peers and 2 remain.
-next: add a peer, or lower their minimum factor
+next: add a peer, or lower their factors with `pin set --replication-max N`, for CIDs or `--where-name`
 ";
         assert_eq!(preview.text(), expected);
     }

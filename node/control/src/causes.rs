@@ -7,7 +7,7 @@
 
 use std::{fmt, time::Duration};
 
-use ipfs_cluster_ipfs::embedded::STORAGE_LIMIT_KEY;
+use ipfs_cluster_ipfs::{embedded::STORAGE_LIMIT_KEY, kubo::is_disk_fault};
 use ipfs_cluster_protocol::{
     api::failure::PinFailure,
     id::Epoch,
@@ -107,6 +107,11 @@ pub(crate) fn make_room(factor: &str) -> String {
     format!("add a peer, free space, or lower the {factor}")
 }
 
+/// Returns the next step if a peer or its IPFS node fails to write.
+pub(crate) fn check_disks(peers: &str) -> String {
+    format!("check the free space, the mount and the permissions of the disks of {peers}")
+}
+
 /// Returns the next step for the pins that the repair cannot place.
 pub(crate) fn place_stuck_pins() -> String {
     let step = make_room("replication factors");
@@ -165,6 +170,7 @@ pub(crate) fn step_for_failure(failure: &PinFailure, peers: &str) -> Option<Step
             "pin a directory without the denied file, or remove the rule: ipfs-cluster-ctl deny \
              rm PATH",
         ),
+        PinFailure::Other(error) if is_disk_fault(error) => check_disks(peers).into(),
         PinFailure::Stalled { .. } | PinFailure::Other(_) => return None,
     })
 }

@@ -179,6 +179,11 @@ pub(crate) fn pin_without_guard_is_no_copy() {
         cluster.peers[0]
             .wait_for_ctl(&["status", &cid], error)
             .await;
+        for command in [&["overview"][..], &["pin", "explain", &cid]] {
+            cluster.peers[0]
+                .wait_for_ctl(command, "check the free space")
+                .await;
+        }
         cluster.peers[0].kill();
         cluster.restart(0).await;
         cluster.peers[0]
@@ -220,8 +225,7 @@ pub(crate) fn follower_guards_its_pins() {
         follower.kill();
         kubo.run(&["pin", "rm", &cid]);
         follower.start(&[]);
+        assert_survives(&kubo, &cid).await;
         follower.until_status("1 kept").await;
-        kubo.run(&["repo", "gc"]);
-        kubo.run(&["dag", "stat", "--offline", &cid]);
     });
 }

@@ -38,6 +38,17 @@ const DELAY_MAX: Duration = Duration::from_secs(3600);
 const CIDS_MAX: usize = 8192;
 /// Maximum number of ended guards of a CID whose removal is repeated.
 const ENDED_GUARDS_MAX: usize = 4;
+/// Start of the error if the file accepts no write.
+const UNRECORDED: &str = "failed to write the file kubo-requests";
+
+/// Returns whether an error tells of a full or unwritable disk, and not of missing content.
+#[doc(hidden)]
+#[must_use]
+pub fn is_disk_fault(error: &str) -> bool {
+    [UNRECORDED, "no space left"]
+        .iter()
+        .any(|text| error.contains(text))
+}
 
 /// Requests that can remove a pin.
 #[derive(Debug)]
@@ -147,8 +158,8 @@ impl Drop for Running<'_> {
 }
 
 impl LateRequests {
-    /// Returns whether the file is up to date.
-    async fn save(&self) -> bool {
+    /// Brings the file up to date.
+    pub(super) async fn save(&self) -> Result<(), IpfsError> {
         let file = self.file.lock().await;
         let saved = {
             let state = self.state.lock();
@@ -160,7 +171,11 @@ impl LateRequests {
             unanswered.chain(running).collect()
         };
         file.save(saved).await;
-        file.is_saved()
+        file.is_saved().then_some(()).ok_or_else(|| {
+            IpfsError::Rejected(format!(
+                "{UNRECORDED}; check the disk with the state of this process"
+            ))
+        })
     }
 
     fn unanswered(&self, cid: Cid) -> Option<Unanswered> {
@@ -207,16 +222,13 @@ impl Kubo {
             cid,
             may_arrive: false,
         };
-        if !requests.save().await {
-            return Err(IpfsError::Rejected(format!(
-                "failed to write the file {FILE_NAME}; check the disk with the state of this process"
-            )));
-        }
+        requests.save().await?;
         running.may_arrive = true;
         let response = request.await;
         running.may_arrive = !is_answered(&response);
         drop(running);
-        requests.save().await;
+        // A CID that stays in the file only causes a needless guard.
+        let _ = requests.save().await;
         response
     }
 
@@ -232,12 +244,12 @@ impl Kubo {
         self.late.as_deref().map_or_else(Vec::new, cids)
     }
 
-    /// Returns the CID of the current guard of a pin. Kubo may have refused it.
+    /// Returns the CID and the mode of the current guard of a pin. Kubo may have refused it.
     #[doc(hidden)]
     #[must_use]
-    pub fn guard_of(&self, cid: Cid) -> Option<Cid> {
+    pub fn guard_of(&self, cid: Cid) -> Option<(Cid, PinMode)> {
         let guard = self.late.as_ref()?.unanswered(cid)?.guards.current?;
-        Some(guard.block(cid).cid)
+        Some((guard.block(cid).cid, guard.mode))
     }
 
     /// Returns the CIDs of the guards that may exist.
@@ -336,7 +348,7 @@ impl Kubo {
                 tracing::warn!(%cid, hint, "late request may have left pin in Kubo");
             }
             late.state.lock().unanswered.remove(&cid);
-            late.save().await;
+            let _ = late.save().await;
         }
         Ok(is_kept && (wanted.is_none() || self.guard_refusal(cid).is_none()))
     }
@@ -344,7 +356,7 @@ impl Kubo {
     /// Returns whether all of them are gone.
     async fn remove_ended_guards(&self, late: &LateRequests, cid: Cid) -> bool {
         // After a restart, they must not be used again.
-        if !late.save().await {
+        if late.save().await.is_err() {
             return false;
         }
         for guard in late

@@ -52,7 +52,7 @@ use super::{
 
 pub use self::{
     blocks::CORRUPT_IN_KUBO, collection::is_aborted_collection, integrity::only_kubo_reads,
-    inventory::NetworkUse, rpc::RequestDurations,
+    inventory::NetworkUse, late::is_disk_fault, rpc::RequestDurations,
 };
 
 /// Timeouts of the requests to Kubo.
@@ -322,6 +322,9 @@ impl IpfsNode for Kubo {
     }
 
     async fn check_writes(&self) -> Result<(), IpfsError> {
+        if let Some(late) = &self.late {
+            late.save().await?;
+        }
         self.write_check.run(self).await
     }
 

@@ -179,7 +179,10 @@ async fn request_without_record_is_not_sent() {
     std::fs::create_dir(dir.path().join("kubo-requests")).unwrap();
     let error = node.unpin(cid(ROOT)).await.unwrap_err().to_string();
     assert!(error.starts_with("failed to write the file"), "{error}");
+    assert!(is_disk_fault(&error) && node.check_writes().await.is_err());
     assert_eq!(node.guarded_cids(), []);
+    std::fs::remove_dir(dir.path().join("kubo-requests")).unwrap();
+    assert_eq!(node.check_writes().await, Ok(()));
 }
 
 #[tokio::test]

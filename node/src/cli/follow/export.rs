@@ -115,7 +115,10 @@ impl List {
         let (mut lacking, mut unfetched) = (0, 0);
         let has_catalog = follower.status().borrow().published_at.is_some();
         let listed = follower.list(|entry, state| {
-            if !matches!(state, PinState::Pinned | PinState::Kept | PinState::Surplus) {
+            if !matches!(
+                state,
+                PinState::Pinned | PinState::Unguarded | PinState::Kept | PinState::Surplus
+            ) {
                 lacking += 1;
                 unfetched += u64::from(matches!(state, PinState::Queued | PinState::NoSize));
                 return Ok(());

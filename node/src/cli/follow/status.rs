@@ -44,10 +44,11 @@ async fn write_list(
     let mut out = BufWriter::new(out);
     let listed = follower.list(|entry, state| {
         let failure = status.failed.iter().find(|pin| pin.cid == entry.cid);
-        let (state, error) = match failure.filter(|_| state == PinState::Queued) {
-            Some(pin) => ("failed".to_owned(), pin.error.as_str()),
-            None => (state.to_string(), ""),
-        };
+        let (state, error) =
+            match failure.filter(|_| matches!(state, PinState::Queued | PinState::Unguarded)) {
+                Some(pin) => ("failed".to_owned(), pin.error.as_str()),
+                None => (state.to_string(), ""),
+            };
         let size = if entry.size == 0 {
             "-".to_owned()
         } else {

@@ -296,7 +296,7 @@ impl<'a> CopyCheck<'a> {
             return Err(ClusterError::Unknown(format!(
                 "upload is incomplete: no selected peer confirms the blocks of {cid}, for example \
                  after a restart or a garbage collection, or if the upload links to blocks that no \
-                 peer has or that exceed a quota; remove such a cause, and upload the whole content again"
+                 peer has or that exceed a quota; remove such a cause, or one that `overview` names, and upload the whole content again"
             )));
         };
         tracing::warn!(%cid, %peer, "acknowledged upload with one copy");

@@ -56,7 +56,7 @@ fn owner_of_factors(pin: &Pin) -> Option<&'static str> {
     match (pin.spec.pin_type, &pin.claims) {
         (PinType::Data, Some(claims)) => (claims.of_tenants > 0).then_some("tenant"),
         (PinType::Data, None) => None,
-        _ => Some("root"),
+        _ => Some("root with `pin set`"),
     }
 }
 

@@ -17,7 +17,7 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{cluster::Cluster, config::Config, monitor::OwnProblem};
+use crate::{causes::check_disks, cluster::Cluster, config::Config, monitor::OwnProblem};
 
 /// Minimum time without a response after which a store hangs.
 const HUNG_AFTER_MIN: Duration = Duration::from_secs(20);
@@ -241,8 +241,7 @@ impl Cluster {
         let report = |error: Option<String>| {
             let problem = error.map(|error| {
                 let message = format!("the IPFS node of {name} accepts no writes: {error}");
-                let hint = format!("check the disk of {name}, its mount and its permissions");
-                OwnProblem::new(Severity::Warning, message, hint)
+                OwnProblem::new(Severity::Warning, message, check_disks(name))
             });
             self.0
                 .monitor

@@ -519,12 +519,8 @@ impl Detector<'_> {
             return;
         };
         if repair.stuck > 0 {
-            let (lack, it) = match repair.stuck {
-                1 => ("lacks", "it"),
-                _ => ("lack", "them"),
-            };
             let message = format!(
-                "{} {lack} replicas, and no peer can store {it}",
+                "the repair finds no peer for further replicas of {}",
                 pin_count(repair.stuck)
             );
             let mut hint = causes::place_stuck_pins();

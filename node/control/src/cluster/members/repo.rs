@@ -6,7 +6,10 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt};
-use ipfs_cluster_ipfs::{GcEvent, IpfsError, IpfsStream, RepoStat, kubo::is_aborted_collection};
+use ipfs_cluster_ipfs::{
+    GcEvent, IpfsError, IpfsStream, RepoStat,
+    kubo::{is_aborted_collection, is_disk_fault},
+};
 use ipfs_cluster_protocol::{
     api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
     codec,
@@ -19,11 +22,14 @@ use parking_lot::Mutex;
 use roaring::RoaringTreemap;
 use tokio::time::{Duration, Instant, sleep};
 
-use crate::cluster::{
-    Cluster, ClusterError,
-    collection::{Endangered, relies_on_links},
-    leader::last_copies::had_content,
-    rpc::call_error,
+use crate::{
+    causes::check_disks,
+    cluster::{
+        Cluster, ClusterError,
+        collection::{Endangered, relies_on_links},
+        leader::last_copies::had_content,
+        rpc::call_error,
+    },
 };
 
 /// Maximum encoded size of the blocks that the response of one peer names. The garbage collection
@@ -58,6 +64,7 @@ impl NeededPin {
     fn refusal(&self, cause: &str) -> ClusterError {
         let cid = self.spec.cid;
         let content = match self.is_interrupted {
+            _ if is_disk_fault(cause) => format!("{cid}; {}", check_disks("this peer")),
             true => format!(
                 "{cid}, whose pin was interrupted; run `trash restore` or `trash empty` with `--reason interrupted`"
             ),

@@ -151,7 +151,7 @@ impl Cluster {
         Ok(worst)
     }
 
-    /// Also returns the name of a holder whose copy is in doubt.
+    /// Returns the state, and the name of a holder whose copy is in doubt.
     fn part_state(&self, part: &Pin, view: &StatusView) -> (PartState, Option<String>) {
         let mut info = self.0.tables.read(|tables| view.pin_status(part, tables));
         view.discount_stores(part, &mut info);

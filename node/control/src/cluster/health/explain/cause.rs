@@ -461,10 +461,14 @@ fn first_cause(facts: &Facts) -> Texts {
     of_pin.unwrap_or_else(|| match tally.class() {
         ReplicaClass::Replicated => {
             let replicas = tally.copies();
+            let content = match facts.is_sharded {
+                true => "this part; explain its root for the whole content",
+                false => "the content",
+            };
             let message = match (rule, replicas) {
                 (Holders::NoPeer, _) => "the parts of the content have enough copies".to_owned(),
-                (_, 1) => "1 peer has the content".to_owned(),
-                _ => format!("{replicas} peers have the content"),
+                (_, 1) => format!("1 peer has {content}"),
+                _ => format!("{replicas} peers have {content}"),
             };
             match facts.no_target() {
                 Some((_, lack, step)) => (PinCause::Replicated, format!("{message}; {lack}"), step),

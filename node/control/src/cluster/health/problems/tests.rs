@@ -467,7 +467,11 @@ fn severity_of_a_paused_repair_depends_on_its_cause() {
     let by_configuration = paused(|_, repair| repair.enabled = false);
     assert!(by_configuration[0].starts_with("info repair_paused: repair is disabled"));
     let stuck = paused(|_, repair| repair.stuck = 5);
-    assert!(stuck[0].starts_with("warning no_target: 5 pins lack replicas"));
+    assert!(
+        stuck[0].starts_with(
+            "warning no_target: the repair finds no peer for further replicas of 5 pins"
+        )
+    );
 }
 
 #[test]

@@ -105,6 +105,14 @@ async fn is_taken_by_user(shared: &Shared, pin: &OwnedPin) -> Result<bool, Follo
     Ok(!pin.entry.mode.covers(mode) || name.is_some() && name != pin.kubo_name)
 }
 
+/// Pins content again that has left the catalog, and that only its guard keeps.
+pub(super) async fn restore(shared: &Shared, cid: Cid, mode: PinMode) {
+    let request = NodePinRequest::new(cid, mode, PIN_NAME);
+    if let Err(error) = shared.ipfs.pin(request, Box::new(drop)).await {
+        tracing::debug!(%cid, %error, "failed to restore kept pin");
+    }
+}
+
 /// Ends the ownership of a pin. With `unpins`, first removes the pin from the node.
 pub(super) async fn release(
     shared: &Shared,

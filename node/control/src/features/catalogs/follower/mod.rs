@@ -25,7 +25,7 @@ use ipfs_cluster_ipfs::{
     kubo::{Kubo, KuboTimeouts},
 };
 use ipfs_cluster_protocol::api::pin::origin;
-use ipfs_cluster_protocol::{catalog::CatalogEntry, content::catalog::Root, id::Cid};
+use ipfs_cluster_protocol::{catalog::CatalogEntry, content::catalog::Root, id::Cid, pin::PinMode};
 use ipfs_cluster_runtime::{env::Env, worker::Tasks};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -94,7 +94,7 @@ impl Shared {
         });
     }
 
-    fn guard_of(&self, cid: Cid) -> Option<Cid> {
+    fn guard_of(&self, cid: Cid) -> Option<(Cid, PinMode)> {
         match &self.node {
             Node::Kubo(kubo) => kubo.guard_of(cid),
             Node::Embedded(_) => None,

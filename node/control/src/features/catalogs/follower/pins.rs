@@ -27,7 +27,7 @@ use tokio::{
 
 use super::{
     FailedPin, FollowError, Shared,
-    fetch::{Fetch, FetchError, Fetched, Signals, release},
+    fetch::{Fetch, FetchError, Fetched, Signals, release, restore},
     overlap::Overlap,
     selection::{Inventory, Owned, Plan, Progress, Rank, budget, node_error, read_page},
     store::{self, LINEAGE, UNSELECTED, Unselected, rank_key},
@@ -229,11 +229,12 @@ impl<'a> Pins<'a> {
         self.forget_missing().await.map(|()| true)
     }
 
-    /// Queues the pins that a late request has removed, and ends their guards in time.
+    /// Restores the pins that a late request has removed, and ends their guards in time.
     async fn update_guards(&mut self) -> Result<(), FollowError> {
         if Instant::now() < self.guards_due_at {
             return Ok(());
         }
+        let kept_by_guards = self.inventory.kept_by_guards(self.shared);
         for (rank, cid) in self.inventory.guarded(self.shared) {
             let is_owned =
                 self.inventory.owned.contains_key(&rank) || self.running.contains_key(&rank);
@@ -246,9 +247,14 @@ impl<'a> Pins<'a> {
                 .shared
                 .ipfs
                 .update_guard(cid, Box::pin(ready(Ok(wanted))));
-            if !update.await.map_err(node_error)?
-                && let Some(slot) = slot.filter(|slot| slot.progress == Progress::Pinned)
+            if update.await.map_err(node_error)? {
+                continue;
+            }
+            if self.kept.contains(&rank)
+                && let Some(mode) = kept_by_guards.get(&rank)
             {
+                restore(self.shared, cid, *mode).await;
+            } else if let Some(slot) = slot.filter(|slot| slot.progress == Progress::Pinned) {
                 slot.progress = Progress::Queued;
                 self.first_attempts.pages.insert(slot.page);
                 self.unfinished.insert(rank);
@@ -265,7 +271,7 @@ impl<'a> Pins<'a> {
         let is_missing = |rank: &&Rank| {
             !present.contains_key(*rank)
                 && !self.running.contains_key(*rank)
-                && !guarded.contains(*rank)
+                && !guarded.contains_key(*rank)
         };
         let missing = Vec::from_iter(owned.keys().filter(is_missing).copied());
         self.release(missing, false).await

@@ -223,12 +223,16 @@ impl Inventory {
         cids.map(|cid| (self.rank(&cid), cid)).collect()
     }
 
-    /// Returns the pins whose guard the node has listed. It keeps their blocks, also after a late request.
-    pub(super) fn kept_by_guards(&self, shared: &Shared) -> BTreeSet<Rank> {
-        let is_listed = |guard| self.present.contains_key(&self.rank(&guard));
+    /// Returns the pins whose guard the node has listed, with its mode. It keeps their blocks, also after a late request.
+    pub(super) fn kept_by_guards(&self, shared: &Shared) -> BTreeMap<Rank, PinMode> {
         let guarded = self.guarded(shared).into_iter();
-        let kept = guarded.filter(|(_, cid)| shared.guard_of(*cid).is_some_and(is_listed));
-        kept.map(|(rank, _)| rank).collect()
+        let kept = guarded.filter_map(|(rank, cid)| {
+            let (guard, mode) = shared.guard_of(cid)?;
+            self.present
+                .contains_key(&self.rank(&guard))
+                .then_some((rank, mode))
+        });
+        kept.collect()
     }
 
     /// Returns the slot of an entry, or the reason why it can get none.
@@ -338,8 +342,7 @@ impl Inventory {
                         Some(slot) if slot.progress == Progress::Pinned => {
                             match shared.ipfs.check_guard(entry.cid) {
                                 Ok(()) => PinState::Pinned,
-                                // An export still needs it.
-                                Err(_) => PinState::Kept,
+                                Err(_) => PinState::Unguarded,
                             }
                         }
                         Some(_) => PinState::Queued,
@@ -354,8 +357,8 @@ impl Inventory {
                 }
             }
         }
-        for rank in self.kept_by_guards(shared) {
-            self.present.entry(rank).or_insert(PinMode::Recursive);
+        for (rank, mode) in self.kept_by_guards(shared) {
+            self.present.entry(rank).or_insert(mode);
         }
         seen.iter().for_each(|rank| _ = self.present.remove(rank));
         let scan = shared.store.scan(OWNED, |key, value| {

@@ -109,12 +109,16 @@ pub enum PinState {
     NoSize,
     /// A denylist of the follower refuses the pin.
     Denied,
+    /// The pin is selected, and Kubo has it, but refuses its guard against a late request.
+    #[doc(hidden)]
+    Unguarded,
 }
 
 impl fmt::Display for PinState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Pinned => "pinned",
+            Self::Unguarded => "failed",
             Self::Queued => "queued",
             Self::Kept | Self::Surplus => "kept",
             Self::OverBudget => "no-room",
