@@ -107,6 +107,11 @@ pub(crate) fn make_room(factor: &str) -> String {
     format!("add a peer, free space, or lower the {factor}")
 }
 
+/// Returns whether a peer fails to write a pin. It may then have all of its blocks.
+pub(crate) fn is_of_disk(failure: &PinFailure) -> bool {
+    matches!(failure, PinFailure::Other(error) if is_disk_fault(error))
+}
+
 /// Returns the next step if a peer or its IPFS node fails to write.
 pub(crate) fn check_disks(peers: &str) -> String {
     format!("check the free space, the mount and the permissions of the disks of {peers}")
@@ -170,7 +175,7 @@ pub(crate) fn step_for_failure(failure: &PinFailure, peers: &str) -> Option<Step
             "pin a directory without the denied file, or remove the rule: ipfs-cluster-ctl deny \
              rm PATH",
         ),
-        PinFailure::Other(error) if is_disk_fault(error) => check_disks(peers).into(),
+        _ if is_of_disk(failure) => check_disks(peers).into(),
         PinFailure::Stalled { .. } | PinFailure::Other(_) => return None,
     })
 }

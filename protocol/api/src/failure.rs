@@ -1,6 +1,6 @@
 //! Reasons why a peer fails to pin content.
 //!
-//! Status tables carry a failure as text, also between versions. Only this module interprets the text.
+//! Status tables carry a failure as text, also between versions. Only this module turns the text into its kind.
 
 use std::{fmt, time::Duration};
 

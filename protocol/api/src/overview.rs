@@ -420,7 +420,7 @@ pub enum ProblemCode {
     CatalogTooLarge,
     /// Visitors of a preview get an error.
     Preview,
-    /// The IPFS node of a peer accepts no writes.
+    /// The IPFS node of a peer accepts no writes, or the peer cannot record its requests to Kubo.
     IpfsUnwritable,
     /// Two peers use the same IPFS node.
     SharedStore,

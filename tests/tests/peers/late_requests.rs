@@ -112,6 +112,10 @@ async fn deliver(kubo: &KuboDaemon, request: &[u8]) {
 async fn assert_survives(kubo: &KuboDaemon, cid: &str) {
     kubo.run(&["repo", "gc"]);
     kubo.run(&["dag", "stat", "--offline", cid]);
+    wait_for_pin(kubo, cid).await;
+}
+
+async fn wait_for_pin(kubo: &KuboDaemon, cid: &str) {
     wait_until("restored pin", Duration::from_secs(60), || {
         let pins = kubo.run(&["pin", "ls", "--type=recursive"]);
         ready(pins.contains(cid).then_some(()).ok_or(pins))
@@ -166,7 +170,8 @@ pub(crate) fn pin_without_guard_is_no_copy() {
         let mut relay = Relay::start(&kubo, "pin/rm").await;
         let mut cluster =
             Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &relay.address)).await;
-        let cid = http::add(cluster.peers[0].rest_port(), "", &random_bytes(400_000)).await;
+        let data = random_bytes(400_000);
+        let cid = http::add(cluster.peers[0].rest_port(), "", &data).await;
         let run = |cluster: &Cluster, command, flag| {
             let result = cluster.peers[0].ctl(&["pin", command, flag, &cid]);
             assert_eq!(result.0, 0, "{result:?}");
@@ -189,6 +194,17 @@ pub(crate) fn pin_without_guard_is_no_copy() {
         cluster.peers[0]
             .wait_for_ctl(&["status", &cid], error)
             .await;
+
+        let response = http::upload(cluster.peers[0].rest_port(), "/add", &data)
+            .await
+            .unwrap();
+        assert!(
+            response
+                .header("x-stream-error")
+                .unwrap_or_default()
+                .contains(error),
+            "{response:?}"
+        );
 
         // The full disk does not prevent an unpin.
         run(&cluster, "rm", "--wait");
@@ -227,5 +243,16 @@ pub(crate) fn follower_guards_its_pins() {
         follower.start(&[]);
         assert_survives(&kubo, &cid).await;
         follower.until_status("1 kept").await;
+
+        relay.refuses_guards.store(true, Ordering::Relaxed);
+        let pins = kubo.run(&["pin", "ls", "--quiet", "--type=recursive"]);
+        for guard in pins.lines().filter(|pin| *pin != cid) {
+            kubo.run(&["pin", "rm", guard]);
+        }
+        follower
+            .until_status(&format!("problem: kept pin {cid}: failed to guard"))
+            .await;
+        kubo.run(&["pin", "rm", &cid]);
+        wait_for_pin(&kubo, &cid).await;
     });
 }

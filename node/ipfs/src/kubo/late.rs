@@ -45,7 +45,7 @@ const UNRECORDED: &str = "failed to write the file kubo-requests";
 #[doc(hidden)]
 #[must_use]
 pub fn is_disk_fault(error: &str) -> bool {
-    [UNRECORDED, "no space left"]
+    [UNRECORDED, "no space left", "disk quota exceeded"]
         .iter()
         .any(|text| error.contains(text))
 }
@@ -172,9 +172,7 @@ impl LateRequests {
         };
         file.save(saved).await;
         file.is_saved().then_some(()).ok_or_else(|| {
-            IpfsError::Rejected(format!(
-                "{UNRECORDED}; check the disk with the state of this process"
-            ))
+            IpfsError::Rejected(format!("{UNRECORDED}; the log has its path and the cause"))
         })
     }
 
@@ -244,12 +242,12 @@ impl Kubo {
         self.late.as_deref().map_or_else(Vec::new, cids)
     }
 
-    /// Returns the CID and the mode of the current guard of a pin. Kubo may have refused it.
+    /// Returns the mode of the current guard of a pin. Kubo may have refused that guard.
     #[doc(hidden)]
     #[must_use]
-    pub fn guard_of(&self, cid: Cid) -> Option<(Cid, PinMode)> {
+    pub fn guarded_mode(&self, cid: Cid) -> Option<PinMode> {
         let guard = self.late.as_ref()?.unanswered(cid)?.guards.current?;
-        Some((guard.block(cid).cid, guard.mode))
+        Some(guard.mode)
     }
 
     /// Returns the CIDs of the guards that may exist.
@@ -336,7 +334,7 @@ impl Kubo {
         }
         let wanted = wanted.await?;
         let is_kept = wanted.is_none_or(|wanted| found.is_some_and(|mode| mode.covers(wanted)));
-        let ends = (is_kept || self.guard_of(cid).is_none()) && had_arrived && has_arrived();
+        let ends = (is_kept || self.guarded_mode(cid).is_none()) && had_arrived && has_arrived();
         if ends || wanted.is_none() && found.is_none() {
             late.state.lock().replace_guard(cid, None);
         }

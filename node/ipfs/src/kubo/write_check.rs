@@ -13,20 +13,15 @@ use ipfs_cluster_protocol::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Kubo;
+use super::{Kubo, is_disk_fault};
 use crate::IpfsError;
 
 /// Interval between two checks while writes succeed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 /// Minimum interval between two successful checks.
 const INTERVAL_MIN: Duration = Duration::from_secs(60);
-/// Parts of the errors that show no fault of the store: limits, and the refusal of a proxy.
-const OTHER_CAUSES: [&str; 4] = [
-    "no space left",
-    "quota exceeded",
-    "too many open files",
-    "is it running?",
-];
+/// Parts of the errors that, like a full disk, show no fault of the store: a limit, and the refusal of a proxy.
+const OTHER_CAUSES: [&str; 2] = ["too many open files", "is it running?"];
 
 /// Schedule of the checks.
 #[derive(Debug)]
@@ -68,7 +63,7 @@ impl WriteCheck {
         let cid = Cid(WideCid::new_v1(RAW, HashFunction::SHA2_256.digest(&data)));
         match kubo.send_blocks(&[Block { cid, data }]).await {
             Err(IpfsError::Rejected(text))
-                if OTHER_CAUSES.iter().any(|part| text.contains(part)) => {}
+                if is_disk_fault(&text) || OTHER_CAUSES.iter().any(|part| text.contains(part)) => {}
             sent => sent?,
         }
         *self.0.lock() = Schedule {

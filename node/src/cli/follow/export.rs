@@ -185,9 +185,10 @@ fn report(dir: &Path, list: &List, run: &Finished) -> ExitCode {
     let (pins, incomplete, new) = (run.manifest.pins, run.incomplete.count, run.new);
     let dir = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
     println!(
-        "{} of {} are in {}\nnew: {}, {}",
+        "{} of {} {} in {}\nnew: {}, {}",
         format_count(pins - incomplete),
         counted(pins, "pin"),
+        if pins == 1 { "is" } else { "are" },
         dir.display(),
         counted(new.blocks, "block"),
         format_size(new.bytes)

@@ -20,6 +20,7 @@ use ipfs_cluster_ipfs::{IpfsError, PinProgress};
 use ipfs_cluster_protocol::{
     api::{
         copies::{CopiesGoal, CopiesState, PinCopies},
+        failure::PinFailure,
         tally::Tally,
     },
     id::{Cid, PeerId, Rev},
@@ -31,7 +32,10 @@ use ipfs_cluster_protocol::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::cluster::{Cluster, ClusterError};
+use crate::{
+    causes::{check_disks, is_of_disk},
+    cluster::{Cluster, ClusterError},
+};
 
 /// Maximum number of copies that an upload waits for.
 pub(in crate::cluster) const AWAITED_COPIES_MAX: usize = 2;
@@ -293,10 +297,18 @@ impl<'a> CopyCheck<'a> {
         }
         let cid = pin.spec.cid;
         let Some(peer) = holders.pop() else {
+            if let Some(error) = self.disk_fault(pin) {
+                let step = check_disks("the selected peers");
+                let text = format!(
+                    "upload is incomplete: no peer has pinned {cid}: {error}; {step}, and upload again"
+                );
+                return Err(ClusterError::Unknown(text));
+            }
             return Err(ClusterError::Unknown(format!(
                 "upload is incomplete: no selected peer confirms the blocks of {cid}, for example \
                  after a restart or a garbage collection, or if the upload links to blocks that no \
-                 peer has or that exceed a quota; remove such a cause, or one that `overview` names, and upload the whole content again"
+                 peer has or that exceed a quota; remove such a cause, or one that `overview` \
+                 names, and upload the whole content again"
             )));
         };
         tracing::warn!(%cid, %peer, "acknowledged upload with one copy");
@@ -307,6 +319,20 @@ impl<'a> CopyCheck<'a> {
             fails_ipfs_command: cluster.pin_add_waits()
                 && cluster.needs_second_copy(&pin.spec).await?,
         }))
+    }
+
+    /// Returns the error of a peer that fails to write the pin.
+    fn disk_fault(&self, pin: &Pin) -> Option<String> {
+        let members = self.cluster.member_watch();
+        let members = Vec::from_iter(members.borrow().members.keys().cloned());
+        self.cluster.status_tables().read(|tables| {
+            let holders = members.iter().filter(|peer| pin.is_held_by(peer));
+            let attempts = holders.filter_map(|peer| tables.last_status(peer, pin.seq)?.1);
+            let mut errors = attempts.map(|attempt| &attempt.error);
+            errors
+                .find(|error| is_of_disk(&PinFailure::parse(error)))
+                .cloned()
+        })
     }
 
     /// Returns the peers with a copy after [`Self::wait`]. For a peer that is not awaited, it waits only until there is one.

@@ -64,10 +64,10 @@ impl NeededPin {
     fn refusal(&self, cause: &str) -> ClusterError {
         let cid = self.spec.cid;
         let content = match self.is_interrupted {
-            _ if is_disk_fault(cause) => format!("{cid}; {}", check_disks("this peer")),
             true => format!(
                 "{cid}, whose pin was interrupted; run `trash restore` or `trash empty` with `--reason interrupted`"
             ),
+            false if is_disk_fault(cause) => format!("{cid}; {}", check_disks("this peer")),
             false => format!(
                 "{cid}, which lacks confirmed copies elsewhere; try again when its other holders run and have hashed \
                  their copies, or else add or restore its content again, or unpin it"

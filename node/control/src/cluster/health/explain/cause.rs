@@ -156,13 +156,28 @@ impl Facts {
     }
 
     fn lost(&self) -> Option<Texts> {
-        let message = "all copies are lost: the cluster had the content, and no peer has it now";
         let step = |holder: &HolderFacts| causes::step_for_failure(&holder.failure(), &holder.name);
-        let hint = self.holders.iter().find_map(step);
-        let hint = hint.unwrap_or_else(|| causes::restore_content(self.is_sharded));
+        let failing = self
+            .holders
+            .iter()
+            .find_map(|holder| Some((holder, step(holder)?)));
+        let message = match &failing {
+            Some((holder, _)) if causes::is_of_disk(&holder.failure()) => {
+                format!(
+                    "no peer confirms a copy, and {} fails: {}",
+                    holder.name, holder.error
+                )
+            }
+            _ => "all copies are lost: the cluster had the content, and no peer has it now"
+                .to_owned(),
+        };
+        let hint = failing.map_or_else(
+            || causes::restore_content(self.is_sharded),
+            |(_, step)| step,
+        );
         self.tally()
             .is_lost()
-            .then(|| (PinCause::Lost, message.to_owned(), hint))
+            .then_some((PinCause::Lost, message, hint))
     }
 
     /// Returns whether no peer may have a replica, and a peer that responds failed to fetch the
@@ -461,9 +476,12 @@ fn first_cause(facts: &Facts) -> Texts {
     of_pin.unwrap_or_else(|| match tally.class() {
         ReplicaClass::Replicated => {
             let replicas = tally.copies();
-            let content = match facts.is_sharded {
-                true => "this part; explain its root for the whole content",
-                false => "the content",
+            let (content, step) = match facts.is_sharded && rule != Holders::NoPeer {
+                true => (
+                    "this part",
+                    "for the whole content, run `pin explain` with its root",
+                ),
+                false => ("the content", ""),
             };
             let message = match (rule, replicas) {
                 (Holders::NoPeer, _) => "the parts of the content have enough copies".to_owned(),
@@ -472,7 +490,7 @@ fn first_cause(facts: &Facts) -> Texts {
             };
             match facts.no_target() {
                 Some((_, lack, step)) => (PinCause::Replicated, format!("{message}; {lack}"), step),
-                None => (PinCause::Replicated, message, "".into()),
+                None => (PinCause::Replicated, message, step.into()),
             }
         }
         _ if facts.lacks_provider() => facts.disk_full().unwrap_or_else(|| facts.progress()),

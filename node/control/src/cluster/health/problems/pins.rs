@@ -28,8 +28,8 @@ impl Detector<'_> {
             let is_of_lost_pin = counts.lost_failing == counts.classes.failing;
             let error = situation.pin_error.as_ref().filter(|_| is_of_lost_pin);
             let step = error.and_then(|e| causes::step_for_failure(e, "the failing peers"));
-            if let Some(step) = step {
-                cause.hint = step;
+            if let Some((step, error)) = step.zip(error) {
+                cause = Finding::new(format!("{}; last error: {error}", cause.message), step);
             }
             self.add_general(ProblemCode::PinsLost, Severity::Critical, cause);
         }

@@ -105,14 +105,6 @@ async fn is_taken_by_user(shared: &Shared, pin: &OwnedPin) -> Result<bool, Follo
     Ok(!pin.entry.mode.covers(mode) || name.is_some() && name != pin.kubo_name)
 }
 
-/// Pins content again that has left the catalog, and that only its guard keeps.
-pub(super) async fn restore(shared: &Shared, cid: Cid, mode: PinMode) {
-    let request = NodePinRequest::new(cid, mode, PIN_NAME);
-    if let Err(error) = shared.ipfs.pin(request, Box::new(drop)).await {
-        tracing::debug!(%cid, %error, "failed to restore kept pin");
-    }
-}
-
 /// Ends the ownership of a pin. With `unpins`, first removes the pin from the node.
 pub(super) async fn release(
     shared: &Shared,
@@ -204,8 +196,9 @@ impl Fetch {
         if let Err(error) = self.pin(shared).await {
             // Otherwise a later pin of the user would pass for this one.
             let after = shared.ipfs.pin_mode(cid).await.map_err(node_error)?;
-            // A guard may keep the blocks of an owned pin. The next comparison shows that.
-            let is_absent = after.is_none() && before.is_none() && shared.guard_of(cid).is_none();
+            // After a late request, the node may still have the blocks of an owned pin.
+            let is_absent =
+                after.is_none() && before.is_none() && shared.guarded_mode(cid).is_none();
             if is_absent || old.is_none() && after == before {
                 *owned = None;
                 shared.store.write(store::removal(rank).into()).await?;

@@ -94,9 +94,9 @@ impl Shared {
         });
     }
 
-    fn guard_of(&self, cid: Cid) -> Option<(Cid, PinMode)> {
+    fn guarded_mode(&self, cid: Cid) -> Option<PinMode> {
         match &self.node {
-            Node::Kubo(kubo) => kubo.guard_of(cid),
+            Node::Kubo(kubo) => kubo.guarded_mode(cid),
             Node::Embedded(_) => None,
         }
     }

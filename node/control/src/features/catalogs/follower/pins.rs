@@ -27,10 +27,10 @@ use tokio::{
 
 use super::{
     FailedPin, FollowError, Shared,
-    fetch::{Fetch, FetchError, Fetched, Signals, release, restore},
+    fetch::{Fetch, FetchError, Fetched, Signals, owned_pin, release},
     overlap::Overlap,
     selection::{Inventory, Owned, Plan, Progress, Rank, budget, node_error, read_page},
-    store::{self, LINEAGE, UNSELECTED, Unselected, rank_key},
+    store::{self, LINEAGE, OwnedPin, UNSELECTED, Unselected, rank_key},
 };
 
 const WORKERS: usize = 16;
@@ -96,6 +96,8 @@ pub(super) struct Pins<'a> {
     kept: BTreeSet<Rank>,
     compared_at: Instant,
     guards_due_at: Instant,
+    /// Errors of the kept pins that lack their pin or their guard.
+    restore_errors: BTreeMap<Rank, String>,
     /// Number of damage reports of the node before the last check.
     checked_damage: u64,
     collection: Collection,
@@ -144,6 +146,7 @@ impl<'a> Pins<'a> {
             kept: BTreeSet::new(),
             compared_at: Instant::now(),
             guards_due_at: Instant::now(),
+            restore_errors: BTreeMap::new(),
             checked_damage: 0,
             collection: Collection::default(),
         };
@@ -234,7 +237,9 @@ impl<'a> Pins<'a> {
         if Instant::now() < self.guards_due_at {
             return Ok(());
         }
-        let kept_by_guards = self.inventory.kept_by_guards(self.shared);
+        let restorable = self.inventory.restorable(self.shared);
+        self.restore_errors
+            .retain(|rank, _| restorable.contains_key(rank) && self.kept.contains(rank));
         for (rank, cid) in self.inventory.guarded(self.shared) {
             let is_owned =
                 self.inventory.owned.contains_key(&rank) || self.running.contains_key(&rank);
@@ -248,12 +253,11 @@ impl<'a> Pins<'a> {
                 .ipfs
                 .update_guard(cid, Box::pin(ready(Ok(wanted))));
             if update.await.map_err(node_error)? {
-                continue;
-            }
-            if self.kept.contains(&rank)
-                && let Some(mode) = kept_by_guards.get(&rank)
+                self.restore_errors.remove(&rank);
+            } else if self.kept.contains(&rank)
+                && let Some(mode) = restorable.get(&rank)
             {
-                restore(self.shared, cid, *mode).await;
+                self.restore_kept(rank, *mode).await?;
             } else if let Some(slot) = slot.filter(|slot| slot.progress == Progress::Pinned) {
                 slot.progress = Progress::Queued;
                 self.first_attempts.pages.insert(slot.page);
@@ -264,14 +268,34 @@ impl<'a> Pins<'a> {
         Ok(())
     }
 
-    /// Ends the ownership of the pins that the node lacks, unless a guard keeps their blocks.
+    async fn restore_kept(&mut self, rank: Rank, mode: PinMode) -> Result<(), FollowError> {
+        if self.running.len() < WORKERS / 2
+            && !self.running.contains_key(&rank)
+            && let Some(OwnedPin { mut entry, .. }) = owned_pin(self.shared, &rank).await?
+        {
+            // The attempt to make a direct pin recursive may have failed.
+            entry.mode = entry.mode.max(mode);
+            let fetch = Fetch {
+                rank,
+                cost: entry.size,
+                entry,
+                adopts: false,
+                origins: Vec::new(),
+                signals: Signals::default(),
+            };
+            self.spawn(fetch, 0);
+        }
+        Ok(())
+    }
+
+    /// Ends the ownership of the pins that the node lacks, unless [`Self::update_guards`] can restore them.
     async fn forget_missing(&mut self) -> Result<(), FollowError> {
-        let guarded = self.inventory.kept_by_guards(self.shared);
+        let restorable = self.inventory.restorable(self.shared);
         let Inventory { owned, present, .. } = &self.inventory;
         let is_missing = |rank: &&Rank| {
             !present.contains_key(*rank)
                 && !self.running.contains_key(*rank)
-                && !guarded.contains_key(*rank)
+                && !restorable.contains_key(*rank)
         };
         let missing = Vec::from_iter(owned.keys().filter(is_missing).copied());
         self.release(missing, false).await
@@ -321,6 +345,7 @@ impl<'a> Pins<'a> {
             self.unfinished
                 .extend(self.shared.ipfs.check_guard(cid).is_err().then_some(rank));
         }
+        let restorable = self.inventory.restorable(self.shared);
         let (Some(plan), owned) = (&mut self.plan, &mut self.inventory.owned) else {
             return Ok(());
         };
@@ -352,7 +377,8 @@ impl<'a> Pins<'a> {
         self.failures.retain(|rank, _| is_selected(rank));
         self.errors
             .retain(|rank, _| self.failures.contains_key(rank));
-        let unselected = self.running.iter().filter(|(rank, _)| !is_selected(rank));
+        let is_unwanted = |rank| !is_selected(rank) && !restorable.contains_key(rank);
+        let unselected = self.running.iter().filter(|(rank, _)| is_unwanted(rank));
         unselected.for_each(|(_, (_, signals))| signals.stop.cancel());
         let bytes = owned
             .values()
@@ -567,8 +593,13 @@ impl<'a> Pins<'a> {
         };
         self.used = self.used.saturating_add(added);
         self.inventory.overlap.set(&rank, true);
-        self.running.insert(rank, (added, fetch.signals.clone()));
-        self.jobs.spawn(fetch.run(shared.clone()));
+        self.spawn(fetch, added);
+    }
+
+    fn spawn(&mut self, fetch: Fetch, added: u64) {
+        self.running
+            .insert(fetch.rank, (added, fetch.signals.clone()));
+        self.jobs.spawn(fetch.run(self.shared.clone()));
     }
 
     fn finish(
@@ -612,7 +643,13 @@ impl<'a> Pins<'a> {
                 }
             }
             Err(FetchError::OfFollower(error)) => return Err(error),
-            Err(FetchError::OfPin(_)) if slot.is_none() => return Ok(()),
+            Err(FetchError::OfPin(error)) if slot.is_none() => {
+                if self.shared.guarded_mode(entry.cid).is_some() {
+                    self.restore_errors
+                        .insert(rank, format!("kept pin {}: {error}", entry.cid));
+                }
+                return Ok(());
+            }
             Err(FetchError::OfPin(error)) => {
                 let pause = self
                     .failures
@@ -687,8 +724,12 @@ impl<'a> Pins<'a> {
         let failed = Vec::from_iter(self.errors.values().cloned());
         let root = self.plan.as_ref().map(|plan| plan.version.cid);
         self.shared.report(|status| {
-            (status.pins, status.failed, status.root, status.node_error) =
-                (counts, failed, root, None);
+            (status.pins, status.failed, status.root, status.node_error) = (
+                counts,
+                failed,
+                root,
+                self.restore_errors.values().next().cloned(),
+            );
             status.lost_until = lost_until;
         });
     }

@@ -223,16 +223,12 @@ impl Inventory {
         cids.map(|cid| (self.rank(&cid), cid)).collect()
     }
 
-    /// Returns the pins whose guard the node has listed, with its mode. It keeps their blocks, also after a late request.
-    pub(super) fn kept_by_guards(&self, shared: &Shared) -> BTreeMap<Rank, PinMode> {
+    /// Returns those of them that the node has had. Their blocks outlast such a request.
+    pub(super) fn restorable(&self, shared: &Shared) -> BTreeMap<Rank, PinMode> {
         let guarded = self.guarded(shared).into_iter();
-        let kept = guarded.filter_map(|(rank, cid)| {
-            let (guard, mode) = shared.guard_of(cid)?;
-            self.present
-                .contains_key(&self.rank(&guard))
-                .then_some((rank, mode))
-        });
-        kept.collect()
+        guarded
+            .filter_map(|(rank, cid)| Some((rank, shared.guarded_mode(cid)?)))
+            .collect()
     }
 
     /// Returns the slot of an entry, or the reason why it can get none.
@@ -357,7 +353,7 @@ impl Inventory {
                 }
             }
         }
-        for (rank, mode) in self.kept_by_guards(shared) {
+        for (rank, mode) in self.restorable(shared) {
             self.present.entry(rank).or_insert(mode);
         }
         seen.iter().for_each(|rank| _ = self.present.remove(rank));
