@@ -45,7 +45,7 @@ const UNRECORDED: &str = "failed to write the file kubo-requests";
 #[doc(hidden)]
 #[must_use]
 pub fn is_disk_fault(error: &str) -> bool {
-    [UNRECORDED, "no space left", "disk quota exceeded"]
+    [UNRECORDED, "no space left", "quota exceeded"]
         .iter()
         .any(|text| error.contains(text))
 }

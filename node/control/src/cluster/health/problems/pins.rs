@@ -23,10 +23,14 @@ impl Detector<'_> {
         };
         let lost = counts.classes.lost;
         if lost > 0 {
-            let mut cause = lost_pins(lost, &situation.lost_pins, situation.has_lost_shard);
             // The last error may otherwise be that of a pin with a copy.
             let is_of_lost_pin = counts.lost_failing == counts.classes.failing;
             let error = situation.pin_error.as_ref().filter(|_| is_of_lost_pin);
+            let state = match error.is_some_and(causes::is_of_disk) {
+                true => "no confirmed copy",
+                false => "lost all copies",
+            };
+            let mut cause = lost_pins(lost, state, &situation.lost_pins, situation.has_lost_shard);
             let step = error.and_then(|e| causes::step_for_failure(e, "the failing peers"));
             if let Some((step, error)) = step.zip(error) {
                 cause = Finding::new(format!("{}; last error: {error}", cause.message), step);
@@ -120,7 +124,7 @@ fn pins_have(pins: u64) -> String {
 }
 
 /// Describes a number of lost pins by the names and CIDs of the first ones.
-fn lost_pins(pins: u64, first: &[(String, Cid)], has_shard: bool) -> Finding {
+fn lost_pins(pins: u64, state: &str, first: &[(String, Cid)], has_shard: bool) -> Finding {
     let describe = |(name, cid): &(String, Cid)| {
         let printable = name.chars().filter(|c| !c.is_control());
         match printable.take(NAME_CHARS_MAX).collect::<String>().as_str() {
@@ -138,7 +142,7 @@ fn lost_pins(pins: u64, first: &[(String, Cid)], has_shard: bool) -> Finding {
         )
         .into();
     }
-    let message = format!("{} lost all copies: {}", pins_have(pins), named.join(", "));
+    let message = format!("{} {state}: {}", pins_have(pins), named.join(", "));
     Finding::new(message, hint)
 }
 

@@ -268,9 +268,9 @@ impl<'a> Pins<'a> {
         Ok(())
     }
 
+    /// Starts without a free worker, because a collection may delete the blocks meanwhile.
     async fn restore_kept(&mut self, rank: Rank, mode: PinMode) -> Result<(), FollowError> {
-        if self.running.len() < WORKERS / 2
-            && !self.running.contains_key(&rank)
+        if !self.running.contains_key(&rank)
             && let Some(OwnedPin { mut entry, .. }) = owned_pin(self.shared, &rank).await?
         {
             // The attempt to make a direct pin recursive may have failed.
@@ -377,7 +377,9 @@ impl<'a> Pins<'a> {
         self.failures.retain(|rank, _| is_selected(rank));
         self.errors
             .retain(|rank, _| self.failures.contains_key(rank));
-        let is_unwanted = |rank| !is_selected(rank) && !restorable.contains_key(rank);
+        let is_unwanted = |rank| {
+            !(is_selected(rank) || self.kept.contains(rank) && restorable.contains_key(rank))
+        };
         let unselected = self.running.iter().filter(|(rank, _)| is_unwanted(rank));
         unselected.for_each(|(_, (_, signals))| signals.stop.cancel());
         let bytes = owned

@@ -223,7 +223,7 @@ impl Inventory {
         cids.map(|cid| (self.rank(&cid), cid)).collect()
     }
 
-    /// Returns those of them that the node has had. Their blocks outlast such a request.
+    /// Returns those of them that the node has had. A guard keeps their blocks, unless Kubo has refused it.
     pub(super) fn restorable(&self, shared: &Shared) -> BTreeMap<Rank, PinMode> {
         let guarded = self.guarded(shared).into_iter();
         guarded
@@ -328,8 +328,17 @@ impl Inventory {
     ) -> Result<(), FollowError> {
         let changed = || FollowError::failed("the catalog has just changed; try again");
         let mut seen = Vec::new();
-        if let Some(version) = shared.version() {
-            let plan = self.select(shared, version).await?.ok_or_else(changed)?;
+        let plan = match shared.version() {
+            Some(version) => Some(self.select(shared, version).await?.ok_or_else(changed)?),
+            None => None,
+        };
+        // An export copies these pins, or reports them as incomplete.
+        for (rank, mode) in self.restorable(shared) {
+            if self.owned.contains_key(&rank) {
+                self.present.entry(rank).or_insert(mode);
+            }
+        }
+        if let Some(plan) = plan {
             for (id, page) in plan.version.pages.iter().zip(0..) {
                 for entry in read_page(shared, id).await?.ok_or_else(changed)? {
                     let rank = self.rank(&entry.cid);
@@ -352,9 +361,6 @@ impl Inventory {
                     each(entry, state)?;
                 }
             }
-        }
-        for (rank, mode) in self.restorable(shared) {
-            self.present.entry(rank).or_insert(mode);
         }
         seen.iter().for_each(|rank| _ = self.present.remove(rank));
         let scan = shared.store.scan(OWNED, |key, value| {

@@ -42,7 +42,7 @@ pub struct FollowStatus {
     pub failed: Vec<FailedPin>,
     /// Reason why the stored catalog may be outdated.
     pub catalog_error: Option<String>,
-    /// Error of the IPFS node or of the database.
+    /// Error of the IPFS node, of the database, or of the restore of a kept pin.
     pub node_error: Option<String>,
 }
 
