@@ -19,7 +19,7 @@ use super::{
     units::{self, counted},
 };
 
-/// Next step for pins with too many copies. A lower minimum alone would leave the repair without a target.
+/// Next step for pins with too many copies. With only a lower minimum, the repair would still lack a target.
 pub(crate) const LOWER_FACTORS: &str =
     "lower their factors with `pin set --replication-max N`, for CIDs or `--where-name`";
 

@@ -45,9 +45,16 @@ const UNRECORDED: &str = "failed to write the file kubo-requests";
 #[doc(hidden)]
 #[must_use]
 pub fn is_disk_fault(error: &str) -> bool {
-    [UNRECORDED, "no space left", "quota exceeded"]
-        .iter()
-        .any(|text| error.contains(text))
+    // Go and the C library capitalize differently.
+    let error = error.to_lowercase();
+    [
+        UNRECORDED,
+        "no space left",
+        "disk quota exceeded",
+        "disc quota exceeded",
+    ]
+    .iter()
+    .any(|text| error.contains(text))
 }
 
 /// Requests that can remove a pin.

@@ -47,6 +47,10 @@ async fn write_list(
         let (state, error) =
             match failure.filter(|_| matches!(state, PinState::Queued | PinState::Unguarded)) {
                 Some(pin) => ("failed".to_owned(), pin.error.as_str()),
+                None if state == PinState::Unguarded => (
+                    state.to_string(),
+                    "it lacks its pin or its guard; a running follower restores it",
+                ),
                 None => (state.to_string(), ""),
             };
         let size = if entry.size == 0 {

@@ -44,6 +44,7 @@ use super::{
     problems::{MemberSituation, ProblemLog, Situation},
 };
 use crate::{
+    causes::step_for_failure,
     cluster::{Cluster, ClusterError, entries_left},
     monitor::StoreFault,
     status::ReplicaIndex,
@@ -370,8 +371,7 @@ impl Cluster {
     }
 
     async fn observe_now(&self, observer: &mut ObserverState) -> Observation {
-        let started = Instant::now();
-        let consensus = &self.0.consensus;
+        let (started, consensus) = (Instant::now(), &self.0.consensus);
         let raft = consensus.status().borrow().clone();
         let (is_confirmed, repair, stored, _) = tokio::join!(
             consensus.has_quorum(Instant::now() + LEADER_TIMEOUT),
@@ -420,6 +420,7 @@ impl Cluster {
             unconfirmed_pins,
             pins_below_minimum,
             pin_error: self.last_pin_error(),
+            lost_error: self.error_of_lost_pins(),
             counts,
             repair,
             paused_until: stored.paused_until,
@@ -588,6 +589,21 @@ impl Cluster {
     fn last_pin_error(&self) -> Option<PinFailure> {
         let pins = self.0.replicas.worst_failing_pins();
         let seqs = Vec::from_iter(pins.iter().take(FAILING_PINS_EXAMINED).map(PinSeq));
+        self.last_error(&seqs)
+    }
+
+    /// Returns the error of a lost pin, if the examined ones all need the same step.
+    fn error_of_lost_pins(&self) -> Option<PinFailure> {
+        let seqs = self.0.replicas.lost_pins(PinSeq(0), FAILING_PINS_EXAMINED);
+        let mut errors = seqs.iter().map(|seq| self.last_error(&[*seq]));
+        let step = |error: &PinFailure| step_for_failure(error, "");
+        let first = errors.next()??;
+        errors
+            .all(|error| error.is_some_and(|error| step(&error) == step(&first)))
+            .then_some(first)
+    }
+
+    fn last_error(&self, seqs: &[PinSeq]) -> Option<PinFailure> {
         self.0.tables.read(|tables| {
             let infos = tables.all().flat_map(|table| {
                 let phases = table.phases();

@@ -62,6 +62,8 @@ pub(super) struct Situation {
     pub(super) pins_below_minimum: u64,
     /// Last error of a pin that cannot be fetched.
     pub(super) pin_error: Option<PinFailure>,
+    /// Error that stands for those of the lost pins.
+    pub(super) lost_error: Option<PinFailure>,
     /// Report of the leader.
     pub(super) repair: Option<RepairReport>,
     /// End of the pause by an operator.

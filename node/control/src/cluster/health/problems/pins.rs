@@ -23,9 +23,7 @@ impl Detector<'_> {
         };
         let lost = counts.classes.lost;
         if lost > 0 {
-            // The last error may otherwise be that of a pin with a copy.
-            let is_of_lost_pin = counts.lost_failing == counts.classes.failing;
-            let error = situation.pin_error.as_ref().filter(|_| is_of_lost_pin);
+            let error = situation.lost_error.as_ref();
             let state = match error.is_some_and(causes::is_of_disk) {
                 true => "no confirmed copy",
                 false => "lost all copies",

@@ -255,6 +255,22 @@ fn lost_pins_are_critical_and_named() {
 }
 
 #[test]
+fn full_disk_is_the_cause_of_an_unconfirmed_copy() {
+    let found = problems(|s| {
+        add_problem(ProblemCode::PinsLost, s);
+        s.lost_error = Some(PinFailure::parse("write: No space left on device"));
+    });
+    assert!(
+        found[0].starts_with("critical pins_lost: 1 pin has no confirmed copy"),
+        "{found:?}"
+    );
+    assert!(
+        found[0].contains("No space left on device (check the free space"),
+        "{found:?}"
+    );
+}
+
+#[test]
 fn failing_copy_below_the_minimum_is_a_warning() {
     let found = problems(|s| {
         let mut counts = ReplicaCounts::default();

@@ -3,15 +3,15 @@
 //! The newest page comes first, so a new pin does not wait for a long first download. Retries get only half
 //! of the workers, so unavailable content does not delay it either. Their order is random, so none starves.
 
+mod restores;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
-    future::ready,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use futures::{StreamExt, TryStreamExt, stream};
-use ipfs_cluster_ipfs::GUARD_INTERVAL;
 use ipfs_cluster_protocol::{
     catalog::CatalogEntry,
     mutation::{Mutation, is_injected},
@@ -27,10 +27,10 @@ use tokio::{
 
 use super::{
     FailedPin, FollowError, Shared,
-    fetch::{Fetch, FetchError, Fetched, Signals, owned_pin, release},
+    fetch::{Fetch, FetchError, Fetched, Signals, release},
     overlap::Overlap,
     selection::{Inventory, Owned, Plan, Progress, Rank, budget, node_error, read_page},
-    store::{self, LINEAGE, OwnedPin, UNSELECTED, Unselected, rank_key},
+    store::{self, LINEAGE, UNSELECTED, Unselected, rank_key},
 };
 
 const WORKERS: usize = 16;
@@ -232,62 +232,6 @@ impl<'a> Pins<'a> {
         self.forget_missing().await.map(|()| true)
     }
 
-    /// Restores the pins that a late request has removed, and ends their guards in time.
-    async fn update_guards(&mut self) -> Result<(), FollowError> {
-        if Instant::now() < self.guards_due_at {
-            return Ok(());
-        }
-        let restorable = self.inventory.restorable(self.shared);
-        self.restore_errors
-            .retain(|rank, _| restorable.contains_key(rank) && self.kept.contains(rank));
-        for (rank, cid) in self.inventory.guarded(self.shared) {
-            let is_owned =
-                self.inventory.owned.contains_key(&rank) || self.running.contains_key(&rank);
-            let slot = self.plan.as_mut().and_then(|plan| plan.slot(&rank));
-            let wanted = slot
-                .as_ref()
-                .map(|slot| slot.mode)
-                .or(is_owned.then_some(PinMode::Direct));
-            let update = self
-                .shared
-                .ipfs
-                .update_guard(cid, Box::pin(ready(Ok(wanted))));
-            if update.await.map_err(node_error)? {
-                self.restore_errors.remove(&rank);
-            } else if self.kept.contains(&rank)
-                && let Some(mode) = restorable.get(&rank)
-            {
-                self.restore_kept(rank, *mode).await?;
-            } else if let Some(slot) = slot.filter(|slot| slot.progress == Progress::Pinned) {
-                slot.progress = Progress::Queued;
-                self.first_attempts.pages.insert(slot.page);
-                self.unfinished.insert(rank);
-            }
-        }
-        self.guards_due_at = Instant::now() + GUARD_INTERVAL;
-        Ok(())
-    }
-
-    /// Starts without a free worker, because a collection may delete the blocks meanwhile.
-    async fn restore_kept(&mut self, rank: Rank, mode: PinMode) -> Result<(), FollowError> {
-        if !self.running.contains_key(&rank)
-            && let Some(OwnedPin { mut entry, .. }) = owned_pin(self.shared, &rank).await?
-        {
-            // The attempt to make a direct pin recursive may have failed.
-            entry.mode = entry.mode.max(mode);
-            let fetch = Fetch {
-                rank,
-                cost: entry.size,
-                entry,
-                adopts: false,
-                origins: Vec::new(),
-                signals: Signals::default(),
-            };
-            self.spawn(fetch, 0);
-        }
-        Ok(())
-    }
-
     /// Ends the ownership of the pins that the node lacks, unless [`Self::update_guards`] can restore them.
     async fn forget_missing(&mut self) -> Result<(), FollowError> {
         let restorable = self.inventory.restorable(self.shared);
@@ -377,6 +321,7 @@ impl<'a> Pins<'a> {
         self.failures.retain(|rank, _| is_selected(rank));
         self.errors
             .retain(|rank, _| self.failures.contains_key(rank));
+        // The attempt for a pin that has just left may be a large download, and not a restore.
         let is_unwanted = |rank| {
             !(is_selected(rank) || self.kept.contains(rank) && restorable.contains_key(rank))
         };
@@ -561,7 +506,7 @@ impl<'a> Pins<'a> {
 
     async fn start_fetches(&mut self, adopts: bool) -> Result<(), FollowError> {
         for (progress, workers) in [(Progress::Queued, WORKERS), (Progress::Retry, WORKERS / 2)] {
-            while self.running.len() < workers
+            while self.busy_workers() < workers
                 && let Some(entry) = self.next_entry(progress).await?
             {
                 self.start_fetch(entry, adopts);
@@ -636,6 +581,7 @@ impl<'a> Pins<'a> {
                 self.unfinished.remove(&rank);
                 self.failures.remove(&rank);
                 self.errors.remove(&rank);
+                self.restore_errors.remove(&rank);
                 slot.iter_mut()
                     .for_each(|slot| slot.cost = owned.unwrap_or(slot.cost));
                 // A direct pin may have become recursive during the attempt.

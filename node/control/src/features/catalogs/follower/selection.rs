@@ -350,6 +350,7 @@ impl Inventory {
                                 Err(_) => PinState::Unguarded,
                             }
                         }
+                        Some(_) if self.has(&rank, entry.mode) => PinState::Unguarded,
                         Some(_) => PinState::Queued,
                         None if self.has(&rank, entry.mode) => PinState::Surplus,
                         None => self
