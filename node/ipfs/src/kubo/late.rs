@@ -49,6 +49,7 @@ pub fn is_disk_fault(error: &str) -> bool {
     let error = error.to_lowercase();
     [
         UNRECORDED,
+        "the disk of the ipfs store is full",
         "no space left",
         "disk quota exceeded",
         "disc quota exceeded",
@@ -392,6 +393,16 @@ mod tests {
     };
 
     use super::*;
+
+    #[test]
+    fn full_disk_of_the_embedded_node_is_a_disk_fault() {
+        let (path, text) = ("blocks".into(), "no storage space".into());
+        let error = crate::embedded::StoreError::DiskFull { path, text };
+        assert!(is_disk_fault(&error.to_string()));
+        assert!(!is_disk_fault(
+            "quota exceeded: the tenant has 5 of 5 bytes"
+        ));
+    }
 
     #[tokio::test]
     async fn full_list_takes_no_further_cid() {

@@ -49,7 +49,7 @@ async fn write_list(
                 Some(pin) => ("failed".to_owned(), pin.error.as_str()),
                 None if state == PinState::Unguarded => (
                     state.to_string(),
-                    "it lacks its pin or its guard; a running follower restores it",
+                    "it lacks its pin or its guard; a running follower tries to restore it",
                 ),
                 None => (state.to_string(), ""),
             };

@@ -672,12 +672,8 @@ impl<'a> Pins<'a> {
         let failed = Vec::from_iter(self.errors.values().cloned());
         let root = self.plan.as_ref().map(|plan| plan.version.cid);
         self.shared.report(|status| {
-            (status.pins, status.failed, status.root, status.node_error) = (
-                counts,
-                failed,
-                root,
-                self.restore_errors.values().next().cloned(),
-            );
+            (status.pins, status.failed, status.root, status.node_error) =
+                (counts, failed, root, self.restore_problem());
             status.lost_until = lost_until;
         });
     }

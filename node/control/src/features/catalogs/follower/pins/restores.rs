@@ -76,6 +76,14 @@ impl Pins<'_> {
         Ok(())
     }
 
+    pub(super) fn restore_problem(&self) -> Option<String> {
+        let first = self.restore_errors.values().next()?;
+        Some(match self.restore_errors.len() {
+            1 => first.clone(),
+            pins => format!("{first} (first of {pins} such pins)"),
+        })
+    }
+
     /// Returns the number of attempts without the restores of kept pins, which may stall for days.
     pub(super) fn busy_workers(&self) -> usize {
         let ranks = self.running.keys();
