@@ -136,7 +136,8 @@ fn expiry(text: &str) -> Result<Option<Time>, CommandError> {
         return Ok(None);
     }
     let lifetime = parse_duration("parsing expires flag", text)?;
-    let ms = millis(lifetime);
+    // Rounds up, so that the token lasts at least this long.
+    let ms = millis(lifetime).saturating_add(if lifetime.is_zero() { 0 } else { 999 });
     Ok(Some(Time::from(units::now().plus_ms(ms)).whole_seconds()))
 }
 
@@ -177,6 +178,13 @@ mod tests {
     use ipfs_cluster_protocol::time::Timestamp;
 
     use super::*;
+
+    #[test]
+    fn token_lasts_at_least_its_lifetime() {
+        let earliest = units::now().plus_ms(1000);
+        let end = expiry("1s").unwrap().and_then(|end| end.timestamp());
+        assert!(end >= Some(earliest), "{end:?}");
+    }
 
     #[test]
     fn tokens_are_listed_as_table() {
