@@ -5,6 +5,7 @@ use std::{io::IsTerminal, time::Duration};
 use clap::Subcommand;
 use indicatif::ProgressBar;
 use ipfs_cluster_protocol::{
+    api::steps::{Unplaced, make_room},
     api::{
         health::{RepairPeer, RepairReport},
         overview::{Overview, OverviewPeer, PeerState, Problem, ProblemCode},
@@ -25,7 +26,7 @@ use crate::{
     exit::{CommandError, ExitReason},
     output::{
         Encoding,
-        maintenance::{Cordon, DrainPreview, LOWER_FACTORS, RepairStatus, drain_progress},
+        maintenance::{Cordon, DrainPreview, RepairStatus, drain_progress},
         table::{peer_label, printable},
     },
 };
@@ -328,9 +329,9 @@ impl CommandContext {
                     false => String::new(),
                 };
                 eprintln!(
-                    "{}\nnext: {repair}add a peer, free space, or {}",
+                    "{}\nnext: {repair}{}",
                     drain_progress(left),
-                    LOWER_FACTORS
+                    make_room(Unplaced::Any)
                 );
                 return Ok(ExitReason::ProblemFound);
             }

@@ -77,6 +77,10 @@ impl SelectionFlags {
         *self == Self::default()
     }
 
+    pub(super) fn selects_failing(&self) -> bool {
+        self.conditions.failing
+    }
+
     /// Checks that no flag is set, because the command line contains CIDs.
     pub(super) fn reject_with_cids(&self) -> Result<(), CommandError> {
         if self.is_empty() {

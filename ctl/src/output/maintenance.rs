@@ -7,6 +7,7 @@ use ipfs_cluster_protocol::{
         health::{RepairPeer, RepairReport},
         maintenance::{DrainImpact, PeerImpact, StopImpact},
         overview::OverviewPeer,
+        steps::{Unplaced, make_room},
         time::Time,
     },
     units::{format_count, format_size, format_span},
@@ -18,10 +19,6 @@ use super::{
     text::Text,
     units::{self, counted},
 };
-
-/// Next step for pins with too many copies. With only a lower minimum, the repair would still lack a target.
-pub(crate) const LOWER_FACTORS: &str =
-    "lower their factors with `pin set --replication-max N`, for CIDs or `--where-name`";
 
 /// Cordoned peer with the effects of a stop.
 #[derive(Debug, Serialize)]
@@ -193,13 +190,13 @@ fn unmovable_pins(impact: &DrainImpact) -> String {
         1 => "1 remains".to_owned(),
         n => format!("{n} remain"),
     };
-    let lower = match impact.remaining_peers {
-        0 => String::new(),
-        _ => format!(", or {LOWER_FACTORS}"),
+    let step = match impact.remaining_peers {
+        0 => "add a peer".to_owned(),
+        _ => make_room(Unplaced::Any),
     };
     format!(
         "{} of {} examined pins cannot move: they need {peers} and {remain}.\n\
-         next: add a peer{lower}\n",
+         next: {step}\n",
         format_count(impact.no_target),
         format_count(impact.examined),
     )
@@ -293,7 +290,8 @@ fn stuck_pins(report: &RepairReport) -> String {
         }
         let _ = writeln!(
             out,
-            "next: add a peer, free space, or {LOWER_FACTORS}; see the cause with `ipfs-cluster-ctl pin explain {first}`"
+            "next: {}; see the cause with `ipfs-cluster-ctl pin explain {first}`",
+            make_room(Unplaced::Any)
         );
     }
     out
@@ -388,7 +386,7 @@ If you stop it now, the cluster keeps its quorum (2 of 3 voters).
         let expected = "\
 peer2 has 802,930 pins, about 1.9 TB to move; the other peers have 5.9 TB free. At 100 pins/s this takes about 2h14m.
 3 of 10,000 examined pins cannot move: they need 3 peers and 2 remain.
-next: add a peer, or lower their factors with `pin set --replication-max N`, for CIDs or `--where-name`
+next: add a peer, free space, or lower the maximum factor with `pin set --replication-max N` (for shards on their root, for a tenant with `tenant set` and a new `pin add` of the tenant)
 ";
         assert_eq!(preview.text(), expected);
     }

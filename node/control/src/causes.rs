@@ -7,9 +7,12 @@
 
 use std::{fmt, time::Duration};
 
-use ipfs_cluster_ipfs::{embedded::STORAGE_LIMIT_KEY, kubo::is_disk_fault};
+use ipfs_cluster_ipfs::embedded::STORAGE_LIMIT_KEY;
 use ipfs_cluster_protocol::{
-    api::failure::PinFailure,
+    api::{
+        failure::PinFailure,
+        steps::{Unplaced, make_room},
+    },
     id::Epoch,
     units::{format_size, format_span},
 };
@@ -31,17 +34,66 @@ pub const RECOVER_QUORUM: &str = "if they are lost for good, stop the remaining 
 /// Next step instead of one that needs a quorum.
 pub(crate) const RESTORE_QUORUM: &str = "restore the quorum first";
 
-/// Doubt about a copy with the status `pinned`. The name of its peer precedes it.
-pub(crate) const UNASSIGNED_DAMAGE: &str =
-    "has found damage, and has yet to check all of its copies";
+/// Doubt about the copies that a peer has reported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Doubt {
+    /// The peer knows of a bad block, but not yet of all of its pins.
+    UnassignedDamage,
+    /// The peer has not responded to a request, and its ping has yet to expire.
+    Silent,
+}
 
-/// Next step after that doubt.
-pub(crate) const CHECK_COPIES: &str =
-    "check this pin with `verify CID`, or all of them: ipfs-cluster-ctl verify --wait";
+impl Doubt {
+    /// Returns the text that follows the name of the peer.
+    pub(crate) fn predicate(self) -> &'static str {
+        match self {
+            Self::UnassignedDamage => "has found damage, and has yet to check all of its copies",
+            Self::Silent => "does not respond",
+        }
+    }
 
-/// Adds that doubt to the explanation of a pin.
-pub(crate) fn with_doubt(message: &str, peer_name: &str) -> String {
-    format!("{message}, but {peer_name} {UNASSIGNED_DAMAGE}")
+    /// Adds the doubt to the explanation of a pin. Returns the message, and the step for a replicated pin.
+    pub(crate) fn add_to(self, message: &str, peer: &str) -> (String, String) {
+        let step = match self {
+            Self::UnassignedDamage => {
+                "check this pin with `verify CID`, or all of them: ipfs-cluster-ctl verify --wait"
+                    .to_owned()
+            }
+            Self::Silent => check_silent(peer),
+        };
+        (format!("{message}, but {peer} {}", self.predicate()), step)
+    }
+}
+
+/// Returns the next step if a peer has not responded to a request.
+pub(crate) fn check_silent(peer: &str) -> String {
+    format!("check {peer} and its network")
+}
+
+/// State of a pin that had a copy, and has none now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Loss {
+    /// A holder fails to write the pin, and may have all of its blocks.
+    Unconfirmed,
+    Lost,
+}
+
+impl Loss {
+    /// Judges a pin by the errors of its holders.
+    pub(crate) fn of<'a>(failures: impl IntoIterator<Item = &'a PinFailure>) -> Self {
+        match failures.into_iter().any(PinFailure::is_of_disk) {
+            true => Self::Unconfirmed,
+            false => Self::Lost,
+        }
+    }
+
+    /// Returns the text that follows "has".
+    pub(crate) fn text(self) -> &'static str {
+        match self {
+            Self::Lost => "lost all copies",
+            Self::Unconfirmed => "no confirmed copy",
+        }
+    }
 }
 
 /// Alternative if a pin has no whole copy. Other pins may have its bad blocks.
@@ -102,16 +154,6 @@ impl fmt::Display for Step {
     }
 }
 
-/// Returns the next step if too few peers can store a pin.
-pub(crate) fn make_room(factor: &str) -> String {
-    format!("add a peer, free space, or lower the {factor}")
-}
-
-/// Returns whether a peer fails to write a pin. It may then have all of its blocks.
-pub(crate) fn is_of_disk(failure: &PinFailure) -> bool {
-    matches!(failure, PinFailure::Other(error) if is_disk_fault(error))
-}
-
 /// Returns the next step if a peer or its IPFS node fails to write.
 pub(crate) fn check_disks(peers: &str) -> String {
     format!("check the free space, the mount and the permissions of the disks of {peers}")
@@ -119,7 +161,7 @@ pub(crate) fn check_disks(peers: &str) -> String {
 
 /// Returns the next step for the pins that the repair cannot place.
 pub(crate) fn place_stuck_pins() -> String {
-    let step = make_room("replication factors");
+    let step = make_room(Unplaced::Any);
     format!("{step}; list the pins: ipfs-cluster-ctl repair status")
 }
 
@@ -175,7 +217,7 @@ pub(crate) fn step_for_failure(failure: &PinFailure, peers: &str) -> Option<Step
             "pin a directory without the denied file, or remove the rule: ipfs-cluster-ctl deny \
              rm PATH",
         ),
-        _ if is_of_disk(failure) => check_disks(peers).into(),
+        _ if failure.is_of_disk() => check_disks(peers).into(),
         PinFailure::Stalled { .. } | PinFailure::Other(_) => return None,
     })
 }

@@ -119,9 +119,12 @@ impl From<PathError> for IpfsError {
     }
 }
 
-/// Interval between two calls of [`IpfsNode::update_guard`] for a CID.
+/// Returns the interval between two calls of [`IpfsNode::update_guard`] for each of this number of CIDs.
 #[doc(hidden)]
-pub const GUARD_INTERVAL: Duration = Duration::from_secs(15);
+#[must_use]
+pub fn guard_interval(cids: usize) -> Duration {
+    Duration::from_secs(15).max(Duration::from_millis(500 * cids as u64))
+}
 
 /// Identity of an IPFS node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -376,11 +379,16 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         Ok(())
     }
 
-    /// Returns whether the node has a pin that counts as a copy with this mode.
+    /// Returns whether the result of the last query counts as a copy with this mode.
+    #[doc(hidden)]
+    fn is_copy(&self, cid: Cid, found: Option<PinMode>, mode: PinMode) -> bool {
+        found.is_some_and(|found| found.covers(mode)) && self.check_guard(cid).is_ok()
+    }
+
+    /// Like [`Self::is_copy`], with a new query.
     #[doc(hidden)]
     async fn has_copy(&self, cid: Cid, mode: PinMode) -> Result<bool, IpfsError> {
-        let found = self.pin_mode(cid).await?;
-        Ok(found.is_some_and(|found| found.covers(mode)) && self.check_guard(cid).is_ok())
+        Ok(self.is_copy(cid, self.pin_mode(cid).await?, mode))
     }
 
     /// Adds or ends the second pin that guards such a CID. Returns `false` if the node lacks the `wanted` pin or its guard.

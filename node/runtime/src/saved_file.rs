@@ -30,6 +30,17 @@ impl<T> fmt::Debug for SavedFile<T> {
 impl<T: Clone + Default + PartialEq + Serialize + DeserializeOwned> SavedFile<T> {
     /// Reads the file. A missing or damaged file has the default value.
     pub async fn open(path: PathBuf, executor: &str, env: &Env) -> (Self, T) {
+        let (file, loaded) = Self::try_open(path, executor, env).await;
+        let value = loaded.unwrap_or_else(|error| {
+            tracing::warn!(path = %file.path.display(), %error, "ignored unreadable file");
+            T::default()
+        });
+        (file, value)
+    }
+
+    /// Like [`Self::open`], with the error of a damaged file.
+    #[doc(hidden)]
+    pub async fn try_open(path: PathBuf, executor: &str, env: &Env) -> (Self, io::Result<T>) {
         let executor = env.executors.serial_executor(executor);
         let (disk, file) = (env.disk.clone(), path.clone());
         let read = executor.run(move || match disk.exists(&file) {
@@ -39,18 +50,14 @@ impl<T: Clone + Default + PartialEq + Serialize + DeserializeOwned> SavedFile<T>
         let decode = |bytes: Vec<u8>| FORMAT.decode(&bytes, BYTES_MAX).map_err(io::Error::other);
         let bytes = read.await.map_err(io::Error::from).flatten();
         let loaded = bytes.and_then(|bytes| bytes.map(decode).transpose());
-        let loaded = loaded.unwrap_or_else(|error| {
-            tracing::warn!(path = %path.display(), %error, "ignored unreadable file");
-            None
-        });
-        let value: T = loaded.unwrap_or_default();
+        let loaded = loaded.map(Option::<T>::unwrap_or_default);
         let file = Self {
             disk: env.disk.clone(),
             path,
             executor,
-            saved: Mutex::new(Some(value.clone())),
+            saved: Mutex::new(Some(loaded.as_ref().cloned().unwrap_or_default())),
         };
-        (file, value)
+        (file, loaded)
     }
 
     /// Returns whether the last write has succeeded.
@@ -64,6 +71,13 @@ impl<T: Clone + Default + PartialEq + Serialize + DeserializeOwned> SavedFile<T>
         if self.saved.lock().as_ref() == Some(&value) {
             return false;
         }
+        self.write(value).await;
+        true
+    }
+
+    /// Like [`Self::save`], also if the content is the same.
+    #[doc(hidden)]
+    pub async fn write(&self, value: T) {
         let has_failed = self.saved.lock().take().is_none();
         let (disk, path) = (self.disk.clone(), self.path.clone());
         let bytes = FORMAT.encode(&value);
@@ -75,6 +89,5 @@ impl<T: Clone + Default + PartialEq + Serialize + DeserializeOwned> SavedFile<T>
                 tracing::warn!(path = %self.path.display(), %error, "failed to write file");
             }
         }
-        true
     }
 }

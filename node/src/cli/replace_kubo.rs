@@ -18,7 +18,6 @@ use std::{
     sync::Arc,
 };
 
-use ipfs_cluster_consensus::storage::DataDir;
 use ipfs_cluster_control::config::{
     Config, EmbeddedIpfs, IpfsConnector, source,
     switch::{self, KUBO_CONFIG_FILE},
@@ -137,8 +136,8 @@ impl CommandContext {
         };
         let kubo = Kubo::new(http.node_multiaddress, &self.env, timeouts);
         // The file names the guards, which the peer would never end on the new node.
-        let data_dir = self.config_dir.join(DataDir::NAME);
-        Ok(kubo.with_request_file(&data_dir, &self.env).await)
+        let kubo = directory::with_request_file(kubo, &self.config_dir, &self.env);
+        kubo.await.map_err(failed)
     }
 
     /// Opens the store with a node that has no connections.

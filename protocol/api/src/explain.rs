@@ -216,7 +216,7 @@ pub enum PinCause {
     PeerDown,
     /// A peer that should store the content cannot reach its IPFS node.
     IpfsUnreachable,
-    /// The disk of a peer that should store the content is almost full.
+    /// The disk of a peer that should store the content is almost full, or refuses writes.
     DiskFull,
     /// The pin lost a replica, and the repair is paused.
     RepairPaused,

@@ -16,6 +16,13 @@ pub const STORAGE_LIMIT_KEY: &str = "ipfs_connector.embedded.storage_max_bytes";
 pub const ABOVE_QUOTA: &str = "content is larger than the remaining quota";
 /// Name of the denylist that applies on all peers.
 pub const CLUSTER_LIST: &str = "the denylist of the cluster";
+/// Start of the error if the embedded node has no space for a block.
+#[doc(hidden)]
+pub const STORE_DISK_FULL: &str = "the disk of the IPFS store is full";
+/// Start of the error if a client of Kubo cannot record a request.
+#[doc(hidden)]
+pub const UNRECORDED: &str = "failed to write the file kubo-requests";
+
 const TOO_LARGE: &str = "content is larger than max-size";
 const STALLED: &str = "no progress for ";
 const SEARCH: &str = "; found ";
@@ -27,6 +34,16 @@ const BAD_LINKS: [&str; 5] = [
     "dag-cbor: ",
     "dag-json: ",
     "git-raw: ",
+];
+/// Parts of the errors of a full or unwritable disk. Go and the C library spell them differently.
+const DISK_FAULTS: [&str; 7] = [
+    STORE_DISK_FULL,
+    UNRECORDED,
+    "no space left",
+    "No space left",
+    "disk quota exceeded",
+    "Disk quota exceeded",
+    "isc quota exceeded",
 ];
 /// Number of bytes that a shortened text keeps after the part that shows its kind.
 const DETAIL_BYTES: usize = 64;
@@ -84,6 +101,13 @@ impl PinFailure {
         }
     }
 
+    /// Returns whether a disk is full or unwritable. The peer may then have all blocks of the pin.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_disk(&self) -> bool {
+        matches!(self, Self::Other(text) if DISK_FAULTS.iter().any(|part| text.contains(part)))
+    }
+
     /// Returns whether the content exceeds a limit that applies on all peers.
     #[must_use]
     pub fn is_above_limit(&self) -> bool {
@@ -114,6 +138,7 @@ impl PinFailure {
             Self::Denied { .. } => &[DENIED][..],
             Self::StoreFull(_) => &[STORAGE_LIMIT_KEY],
             Self::BadLinks(_) => &BAD_LINKS,
+            Self::Other(_) => &DISK_FAULTS,
             _ => &[],
         };
         let mark_end = marks
@@ -196,6 +221,15 @@ mod tests {
                 .prop_map(|(a, mark, b)| PinFailure::BadLinks(a + mark + &b)),
             TEXT.prop_map(PinFailure::Other),
         ]
+    }
+
+    #[test]
+    fn disk_fault_survives_truncation() {
+        let path = "a".repeat(2 * STATUS_ERROR_BYTES_MAX);
+        let text =
+            PinFailure::parse(&format!("write {path}: no space left on device")).status_text();
+        assert!(PinFailure::parse(&text).is_of_disk(), "{text}");
+        assert!(!PinFailure::parse("quota exceeded: the tenant has 5 of 5 bytes").is_of_disk());
     }
 
     proptest! {

@@ -43,6 +43,8 @@ pub mod selection;
 pub mod site;
 pub mod status;
 #[doc(hidden)]
+pub mod steps;
+#[doc(hidden)]
 pub mod tally;
 pub mod tenant;
 pub mod token;

@@ -167,7 +167,7 @@ impl PeerRole {
 /// Numbers of pins by class. Each pin is in one class.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PinClasses {
-    /// Number of pins.
+    /// Number of pins. Sharded content counts with its parts, because no peer stores its root.
     pub total: u64,
     /// Pins with at least their minimum of live replicas.
     pub replicated: u64,

@@ -119,6 +119,38 @@ fn root_with_lost_shard_is_lost() {
             .await;
         assert!(explained.contains("shard=true"), "{explained}");
         overview_with(peer, "shard=true").await;
+        let pins = &get(peer, "/overview").await["pins"];
+        let listed = peer.ctl(&["pin", "ls", "-q", "--replicas", "replicated"]).1;
+        assert_eq!(pins["replicated"], listed.lines().count(), "{pins}");
+    });
+}
+
+#[test]
+fn overview_counts_the_damage_that_a_verification_has_just_found() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, bytes) = (&cluster.peers[0], random_bytes(600_000));
+        add(peer, "", &bytes).await;
+        overview_with(peer, "Status: OK").await;
+        flip_stored_bit(&blocks::ipfs_dir(&peer.dir), &bytes[300_000..300_064]);
+        assert_eq!(peer.ctl(&["verify", "--wait"]).0, 4);
+        assert_eq!(get(peer, "/overview").await["pins"]["replicated"], 0);
+    });
+}
+
+#[test]
+fn copy_of_a_stopped_holder_is_in_doubt_before_its_ping_expires() {
+    run_test(async {
+        let setup = Setup::with_peers(3).with_env("CLUSTER_MONITORPINGINTERVAL", "5m");
+        let mut cluster = Cluster::start(setup).await;
+        let cid = add(&cluster.peers[0], "replication=3", &random_bytes(1000)).await;
+        cluster.wait_for_status(0, &cid, "pinned", 3).await;
+        cluster.peers[2].kill();
+        for command in [&["status", &cid][..], &["pin", "explain", &cid]] {
+            cluster.peers[0]
+                .wait_for_ctl(command, "does not respond")
+                .await;
+        }
     });
 }
 

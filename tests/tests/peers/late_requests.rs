@@ -2,10 +2,7 @@
 
 use std::{
     future::ready,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -26,30 +23,39 @@ use crate::kubo::KuboDaemon;
 const REFUSAL: &str = "HTTP/1.1 500 Error\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n\
                        {\"Message\":\"no space left on device\"}";
 
+/// Parts of the requests for all guards, and for those that need a block.
+const GUARDS: &str = "&pin=true";
+const HASHED_GUARDS: &str = "sha2-256&pin=true";
+
 /// Proxy of Kubo. It ends the first connection with a text, and keeps its request.
 struct Relay {
     address: String,
     kept: mpsc::Receiver<Vec<u8>>,
-    refuses_guards: Arc<AtomicBool>,
+    refused: Arc<Mutex<Option<&'static str>>>,
 }
 
 impl Relay {
     async fn start(kubo: &KuboDaemon, text: &'static str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let ((keep, kept), refuses_guards) = (mpsc::channel(1), Arc::<AtomicBool>::default());
+        let ((keep, kept), refused) = (mpsc::channel(1), Arc::new(Mutex::new(None)));
         tokio::spawn(relay(
             listener,
             kubo.api_port(),
             text,
             keep,
-            refuses_guards.clone(),
+            refused.clone(),
         ));
         Self {
             address: format!("/ip4/127.0.0.1/tcp/{port}"),
             kept,
-            refuses_guards,
+            refused,
         }
+    }
+
+    /// Responds to the requests with a text as a full disk does.
+    fn refuse(&self, text: Option<&'static str>) {
+        *self.refused.lock().unwrap() = text;
     }
 
     async fn request(&mut self) -> Vec<u8> {
@@ -63,12 +69,12 @@ async fn relay(
     port: u16,
     text: &'static str,
     kept: mpsc::Sender<Vec<u8>>,
-    refuses_guards: Arc<AtomicBool>,
+    refused: Arc<Mutex<Option<&'static str>>>,
 ) {
     let first = Arc::new(Semaphore::new(1));
     while let Ok((mut client, _)) = listener.accept().await {
         let mut node = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-        let (first, kept, refuses_guards) = (first.clone(), kept.clone(), refuses_guards.clone());
+        let (first, kept, refused) = (first.clone(), kept.clone(), refused.clone());
         tokio::spawn(async move {
             let (mut client, mut node) = (client.split(), node.split());
             let requests = async {
@@ -80,7 +86,7 @@ async fn relay(
                         kept.send(request.to_vec()).await.unwrap();
                         break;
                     }
-                    if has("ipfs-cluster-guard") && refuses_guards.load(Ordering::Relaxed) {
+                    if refused.lock().unwrap().is_some_and(has) {
                         return true;
                     }
                     let _ = node.1.write_all(request).await;
@@ -143,8 +149,12 @@ pub(crate) fn collect_after_late_request() {
             let peer = &cluster.peers[0];
             assert_eq!(peer.ctl(&["pin", "add", "--wait", &cid]).0, 0);
             // `replace-kubo` leaves the guard behind.
-            let (state, env) = (peer.dir.join("state"), real::env());
-            let client = kubo.client().with_request_file(&state, &env).await;
+            let env = real::env();
+            let client = kubo
+                .client()
+                .with_request_file(&peer.dir, &env)
+                .await
+                .unwrap();
             let pins = client.named_pins(PinMode::Recursive).await.unwrap();
             let all = kubo.run(&["pin", "ls", "--type=recursive"]);
             assert_eq!(pins.count().await + 1, all.lines().count(), "{all}");
@@ -176,7 +186,7 @@ pub(crate) fn pin_without_guard_is_no_copy() {
             let result = cluster.peers[0].ctl(&["pin", command, flag, &cid]);
             assert_eq!(result.0, 0, "{result:?}");
         };
-        relay.refuses_guards.store(true, Ordering::Relaxed);
+        relay.refuse(Some(GUARDS));
         run(&cluster, "rm", "--no-status");
         relay.request().await;
         run(&cluster, "add", "--no-status");
@@ -206,11 +216,53 @@ pub(crate) fn pin_without_guard_is_no_copy() {
             "{response:?}"
         );
 
-        // The full disk does not prevent an unpin.
-        run(&cluster, "rm", "--wait");
+        relay.refuse(Some("pin/rm"));
+        run(&cluster, "rm", "--no-status");
+        let failed = ["status", "--filter", "unpin_error"];
+        cluster.peers[0].wait_for_ctl(&failed, &cid).await;
+        let (_, _, note) = cluster.peers[0].ctl(&["status", "--failing"]);
+        assert!(note.contains(&format!("fails to unpin {cid}")), "{note}");
+
+        // A refused guard does not prevent an unpin.
+        relay.refuse(Some(GUARDS));
+        cluster.peers[0].ctl(&["recover", &cid]);
+        cluster.peers[0]
+            .wait_for_ctl(&["status", &cid], "UNPINNED")
+            .await;
         assert!(!kubo.run(&["pin", "ls", "--type=recursive"]).contains(&cid));
-        relay.refuses_guards.store(false, Ordering::Relaxed);
+        relay.refuse(None);
         run(&cluster, "add", "--wait");
+    });
+}
+
+/// Kubo's database of pins accepts writes for longer than its blocks do.
+pub(crate) fn guard_without_space_for_a_block() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let mut relay = Relay::start(&kubo, "pin/rm").await;
+        let mut cluster =
+            Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &relay.address)).await;
+        let peer = &cluster.peers[0];
+        let cid = http::add(peer.rest_port(), "", &random_bytes(400_000)).await;
+        relay.refuse(Some(HASHED_GUARDS));
+        assert_eq!(peer.ctl(&["pin", "rm", "--no-status", &cid]).0, 0);
+        let request = relay.request().await;
+        assert_eq!(peer.ctl(&["pin", "add", "--wait", &cid]).0, 0);
+        cluster.peers[0].kill();
+        deliver(&kubo, &request).await;
+        kubo.run(&["repo", "gc"]);
+
+        // Earlier versions had the file in the state.
+        let dir = &cluster.peers[0].dir;
+        std::fs::rename(dir.join("kubo-requests"), dir.join("state/kubo-requests")).unwrap();
+        cluster.restart(0).await;
+        assert_survives(&kubo, &cid).await;
+        std::fs::write(cluster.peers[0].dir.join("proxy-stopped"), "").unwrap();
+        wait_until("end of guard", Duration::from_secs(60), || {
+            let pins = kubo.run(&["pin", "ls", "--quiet", "--type=recursive"]);
+            ready((pins.trim() == cid).then_some(()).ok_or(pins))
+        })
+        .await;
     });
 }
 
@@ -244,14 +296,16 @@ pub(crate) fn follower_guards_its_pins() {
         assert_survives(&kubo, &cid).await;
         follower.until_status("1 kept").await;
 
-        relay.refuses_guards.store(true, Ordering::Relaxed);
+        relay.refuse(Some(GUARDS));
         let pins = kubo.run(&["pin", "ls", "--quiet", "--type=recursive"]);
         for guard in pins.lines().filter(|pin| *pin != cid) {
             kubo.run(&["pin", "rm", guard]);
         }
-        follower
+        let status = follower
             .until_status(&format!("problem: kept pin {cid}: failed to guard"))
             .await;
+        assert!(!status.contains("kept for now"), "{status}");
+        assert_eq!(follower.pins("failed"), [cid.as_str()]);
         kubo.run(&["pin", "rm", &cid]);
         wait_for_pin(&kubo, &cid).await;
     });

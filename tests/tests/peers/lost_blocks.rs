@@ -404,6 +404,7 @@ pub(crate) fn status_of_lost_shard() {
         assert_eq!(peer.ctl(&["verify", "--wait"]).0, 4);
         peer.wait_for_ctl(&["status", &root], "has lost all copies")
             .await;
+        peer.wait_for_ctl(&["status"], "PINNED: part ").await;
         for list in [&["status"][..], &["status", "--filter", "sharded"]] {
             peer.wait_for_ctl(list, "SHARDED: part ").await;
         }

@@ -263,6 +263,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         late_requests::pin_without_guard_is_no_copy,
     ),
     (
+        "guard_needs_no_space_for_a_block",
+        KUBO,
+        late_requests::guard_without_space_for_a_block,
+    ),
+    (
         "follower_guards_its_pins_on_kubo",
         KUBO,
         late_requests::follower_guards_its_pins,

@@ -135,9 +135,7 @@ impl Cluster {
         let cid = pin.spec.cid;
         let listed = listed.listed().and_then(|pins| pins.mode(&cid));
         let (ipfs, mode) = (&self.0.ipfs, pin.spec.mode);
-        if listed.is_some_and(|listed| listed.covers(mode)) && ipfs.check_guard(cid).is_ok()
-            || ipfs.has_copy(cid, mode).await?
-        {
+        if ipfs.is_copy(cid, listed, mode) || ipfs.has_copy(cid, mode).await? {
             return Ok(true);
         }
         self.0.tracker.recover(cid).await;

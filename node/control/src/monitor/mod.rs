@@ -433,6 +433,12 @@ impl Monitor {
         }
     }
 
+    /// Returns whether the copies of a member count: it and its IPFS node respond.
+    pub(crate) fn is_live(&self, member: &Member) -> bool {
+        self.availability(member) != Availability::Down
+            && self.uncounted_store(&member.peer).is_none()
+    }
+
     /// Returns all alerts, the newest first.
     #[must_use]
     pub fn alerts(&self) -> Vec<Alert> {

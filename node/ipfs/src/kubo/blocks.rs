@@ -54,7 +54,6 @@ struct BlockFormat {
     codec: &'static str,
     hash: HashFunction,
     digest_len: usize,
-    pins: bool,
 }
 
 impl BlockFormat {
@@ -74,19 +73,15 @@ impl BlockFormat {
             },
             hash: HashFunction::by_code(hash.code()).ok_or_else(unknown)?,
             digest_len: hash.digest().len(),
-            pins: false,
         })
     }
 
-    fn block_put_command(self) -> Command {
-        let (option, value) = match self.is_v0 {
+    fn block_put_command(self, pins: bool) -> Command {
+        let codec = match self.is_v0 {
             true => ("format", "v0"),
             false => ("cid-codec", self.codec),
         };
-        let command = Command::new("block/put")
-            .with_argument(option, value)
-            .with_argument("mhtype", self.hash.name())
-            .with_argument("pin", self.pins);
+        let command = block_put(codec, &self.hash.name(), pins);
         let full_len = self.hash.digest(b"").digest().len();
         if self.digest_len == full_len {
             command
@@ -96,9 +91,20 @@ impl BlockFormat {
     }
 }
 
+fn block_put((option, codec): (&str, &str), hash: &str, pins: bool) -> Command {
+    Command::new("block/put")
+        .with_argument(option, codec)
+        .with_argument("mhtype", hash)
+        .with_argument("pin", pins)
+}
+
 #[async_trait]
 impl Upload for Kubo {
     async fn put(&self, blocks: Vec<Block>) -> Result<(), IpfsError> {
+        // Without the file, the blocks could get no pin.
+        if let Some(late) = &self.late {
+            late.save().await?;
+        }
         self.write_check.observe(self.send_blocks(&blocks).await)?;
         let blocks = stream::iter(blocks).map(Ok);
         blocks
@@ -192,8 +198,9 @@ impl Kubo {
                 true => 1,
                 false => block_put_batch(format, rest)?,
             };
-            let stored = match self.post_batch(format, &rest[..n]).await {
-                Err(IpfsError::Rejected(_)) if n > 1 => self.post_batch(format, &rest[..1]).await?,
+            let post = |n| self.post_batch(format.block_put_command(false), &rest[..n]);
+            let stored = match post(n).await {
+                Err(IpfsError::Rejected(_)) if n > 1 => post(1).await?,
                 stored => stored?,
             };
             if stored < n {
@@ -205,28 +212,25 @@ impl Kubo {
         Ok(())
     }
 
-    /// Stores and pins a block in one step, without a walk through its links.
+    /// Stores and pins a dag-pb block in one step, without a walk through its links.
     pub(super) async fn put_pinned(&self, block: &Block) -> Result<(), IpfsError> {
-        let format = BlockFormat {
-            pins: true,
-            ..BlockFormat::from_cid(&block.cid)?
+        let command = match inline_data(&block.cid) {
+            Some(_) => block_put(("cid-codec", "dag-pb"), "identity", true),
+            None => BlockFormat::from_cid(&block.cid)?.block_put_command(true),
         };
-        self.post_batch(format, std::slice::from_ref(block))
+        self.post_batch(command, std::slice::from_ref(block))
             .await
             .map(drop)
     }
 
     /// Sends blocks of one format. Returns how many of the first blocks the node stored.
-    async fn post_batch(&self, format: BlockFormat, blocks: &[Block]) -> Result<usize, IpfsError> {
+    async fn post_batch(&self, command: Command, blocks: &[Block]) -> Result<usize, IpfsError> {
         let (content_type, body) = multipart(blocks.iter().map(|block| &block.data[..]));
         let timeout = self.timeouts.request;
         let deadline = Instant::now() + timeout;
-        let response = self.rpc.post_with_body(
-            format.block_put_command(),
-            Some(content_type),
-            full_body(body),
-            timeout,
-        );
+        let response =
+            self.rpc
+                .post_with_body(command, Some(content_type), full_body(body), timeout);
         let mut lines = response.await?.lines();
         let mut stored = 0;
         while let Some(BlockPutLine { key }) = lines.next(deadline).await? {

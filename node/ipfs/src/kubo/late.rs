@@ -5,20 +5,35 @@
 //! with one link. An entry in the mutable files would not do, because a collection of Kubo before 0.43 can damage it.
 //!
 //! **Invariant:** a file has the CID of each such request until its response, and each guard until its removal. Without a
-//! response, the client reports a pin of this CID only with a guard, for [`DELAY_MAX`] after the end of the request and
-//! after each start. The guard of a wanted CID ends only while Kubo has its pin. A request that the file cannot
-//! take is not sent. If Kubo refuses a guard, queries still show the pin, so that it can be removed, and
-//! [`crate::IpfsNode::check_guard`] fails.
+//! response, the client reports a pin of this CID only with a guard. Kubo can neither cancel a request in advance nor give it
+//! a deadline, so that lasts until the operator confirms the end of the proxy with [`STOPPED_NAME`]. The guard of a wanted CID
+//! ends only while Kubo has its pin. A request that the file cannot take is not sent. If Kubo refuses a guard, queries still
+//! show the pin, so that it can be removed, and [`crate::IpfsNode::check_guard`] fails.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
-    sync::Arc,
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
-use ipfs_cluster_protocol::{content::Block, id::Cid, pin::PinMode};
-use ipfs_cluster_runtime::{env::Env, saved_file::SavedFile};
+use ipfs_cluster_protocol::{
+    api::failure::UNRECORDED,
+    content::{
+        Block, DAG_PB,
+        hash::{IDENTITY, build_cid},
+    },
+    id::Cid,
+    pin::PinMode,
+};
+use ipfs_cluster_runtime::{
+    env::{Disk, Env, SerialExecutor},
+    saved_file::SavedFile,
+};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de};
 use tokio::time::Instant;
@@ -30,42 +45,36 @@ use super::{
 };
 use crate::IpfsError;
 
-/// Name of the file in the data directory.
-const FILE_NAME: &str = "kubo-requests";
-/// Time in which a request may still arrive. TCP gives up after about 15 minutes.
-const DELAY_MAX: Duration = Duration::from_secs(3600);
+/// Name of the file of the requests.
+#[doc(hidden)]
+pub const FILE_NAME: &str = "kubo-requests";
+/// Name of the file beside it that the operator creates while no proxy runs.
+const STOPPED_NAME: &str = "proxy-stopped";
+/// Time after which the log names an unwanted pin. Its unpin may wait in a queue.
+const UNWANTED_REPORT_DELAY: Duration = Duration::from_secs(3600);
 /// Maximum number of CIDs without a response. An outage adds one for each concurrent pin.
 const CIDS_MAX: usize = 8192;
 /// Maximum number of ended guards of a CID whose removal is repeated.
 const ENDED_GUARDS_MAX: usize = 4;
-/// Start of the error if the file accepts no write.
-const UNRECORDED: &str = "failed to write the file kubo-requests";
-
-/// Returns whether an error tells of a full or unwritable disk, and not of missing content.
-#[doc(hidden)]
-#[must_use]
-pub fn is_disk_fault(error: &str) -> bool {
-    // Go and the C library capitalize differently.
-    let error = error.to_lowercase();
-    [
-        UNRECORDED,
-        "the disk of the ipfs store is full",
-        "no space left",
-        "disk quota exceeded",
-        "disc quota exceeded",
-    ]
-    .iter()
-    .any(|text| error.contains(text))
-}
 
 /// Requests that can remove a pin.
-#[derive(Debug)]
 pub(super) struct LateRequests {
     state: Mutex<State>,
     /// Concurrent requests share a write.
     file: tokio::sync::Mutex<SavedFile<Vec<(Cid, Guards)>>>,
+    /// Whether the next save writes the file even without a change.
+    needs_write: AtomicBool,
     /// Held during a change of a guard.
     turn: tokio::sync::Mutex<()>,
+    dir: PathBuf,
+    disk: Arc<dyn Disk>,
+    executor: SerialExecutor,
+}
+
+impl std::fmt::Debug for LateRequests {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("LateRequests").field(&self.dir).finish()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -77,7 +86,9 @@ struct State {
 
 #[derive(Debug, Clone)]
 struct Unanswered {
-    since: Instant,
+    may_arrive: bool,
+    /// Time of the request, until the log has named its unwanted pin.
+    unreported_since: Option<Instant>,
     guards: Guards,
     /// Reason why the pin had no guard at the last query.
     refusal: Option<String>,
@@ -98,34 +109,53 @@ struct Guard {
 }
 
 impl Guard {
-    fn block(self, cid: Cid) -> Block {
+    /// Returns the forms of the guard. Each of them suffices.
+    ///
+    /// The second one has an inline CID, which not all nodes accept. It needs no block, so a full disk refuses it only
+    /// when it also refuses an unpin.
+    fn forms(self, cid: Cid) -> Vec<Block> {
         let prefix = format!("ipfs-cluster-guard-{:x}-", self.nonce);
-        directory_of(&[(cid, self.mode)], &prefix)
+        let hashed = directory_of(&[(cid, self.mode)], &prefix);
+        let data = hashed.data.clone();
+        let inline = build_cid(1, DAG_PB, IDENTITY, data.len(), &data);
+        let inline = inline.map(|cid| Block { cid, data });
+        std::iter::once(hashed).chain(inline).collect()
     }
 }
 
 impl State {
     fn add_unanswered(&mut self, cid: Cid, guards: Guards) {
-        let since = Instant::now();
         let new = Unanswered {
-            since,
+            may_arrive: true,
+            unreported_since: None,
             guards,
             refusal: None,
         };
-        self.unanswered.entry(cid).or_insert(new).since = since;
+        let request = self.unanswered.entry(cid).or_insert(new);
+        (request.may_arrive, request.unreported_since) = (true, Some(Instant::now()));
     }
 
     fn begin(&mut self, cid: Cid) -> Result<(), IpfsError> {
-        if self.unanswered.len() + self.running.len() >= CIDS_MAX
-            && !self.unanswered.contains_key(&cid)
-        {
+        let open = self.unanswered.values().filter(|it| it.may_arrive).count();
+        let is_full =
+            open + self.running.len() >= CIDS_MAX || self.unanswered.len() >= 2 * CIDS_MAX;
+        if is_full && !self.unanswered.contains_key(&cid) {
             return Err(IpfsError::Rejected(format!(
-                "Kubo has left the requests for {CIDS_MAX} pins without a response; repair the connection \
-                 to it, and others follow within an hour"
+                "Kubo has left the requests for {CIDS_MAX} pins without a response; stop each proxy before it, \
+                 create the file {STOPPED_NAME} beside {FILE_NAME}, and start the proxies again"
             )));
         }
         *self.running.entry(cid).or_default() += 1;
         Ok(())
+    }
+
+    /// Returns whether the log must name the unwanted pin of a CID now.
+    fn take_report(&mut self, cid: Cid) -> bool {
+        self.unanswered.get_mut(&cid).is_some_and(|it| {
+            let is_due =
+                |since: &mut Instant| !it.may_arrive || since.elapsed() >= UNWANTED_REPORT_DELAY;
+            it.unreported_since.take_if(is_due).is_some()
+        })
     }
 
     fn set_refusal(&mut self, cid: Cid, refusal: Option<String>) {
@@ -178,10 +208,35 @@ impl LateRequests {
             let running = state.running.keys().map(|cid| (*cid, Guards::default()));
             unanswered.chain(running).collect()
         };
-        file.save(saved).await;
+        match self.needs_write.swap(false, Ordering::Relaxed) {
+            true => file.write(saved).await,
+            false => drop(file.save(saved).await),
+        }
         file.is_saved().then_some(()).ok_or_else(|| {
             IpfsError::Rejected(format!("{UNRECORDED}; the log has its path and the cause"))
         })
+    }
+
+    /// Lets the next save find out whether the file is writable.
+    pub(super) fn require_write(&self) {
+        self.needs_write.store(true, Ordering::Relaxed);
+    }
+
+    /// Accepts the word of the operator that the earlier requests can no longer arrive. Precedes each request, so that it
+    /// covers no later one.
+    async fn check_stopped(&self) {
+        let (disk, dir) = (self.disk.clone(), self.dir.clone());
+        let removal = self.executor.run(move || {
+            disk.remove_file(&dir.join(STOPPED_NAME))?;
+            disk.sync_dir(&dir)
+        });
+        if let Ok(Ok(())) = removal.await {
+            tracing::info!("proxy has stopped, ending guards");
+            let mut state = self.state.lock();
+            for request in state.unanswered.values_mut() {
+                request.may_arrive = false;
+            }
+        }
     }
 
     fn unanswered(&self, cid: Cid) -> Option<Unanswered> {
@@ -189,18 +244,18 @@ impl LateRequests {
     }
 }
 
-impl Unanswered {
-    fn may_arrive(&self) -> bool {
-        self.since.elapsed() < DELAY_MAX
-    }
-}
-
 impl Kubo {
     /// Protects the pins against late requests, also those of an earlier client with this directory.
     #[doc(hidden)]
-    pub async fn with_request_file(self, data_dir: &Path, env: &Env) -> Self {
-        let (file, saved) =
-            SavedFile::<Vec<_>>::open(data_dir.join(FILE_NAME), FILE_NAME, env).await;
+    pub async fn with_request_file(self, dir: &Path, env: &Env) -> io::Result<Self> {
+        let path = dir.join(FILE_NAME);
+        let (file, saved) = SavedFile::<Vec<_>>::try_open(path.clone(), FILE_NAME, env).await;
+        let saved = saved.map_err(|error| {
+            io::Error::other(format!(
+                "failed to read {}: {error}; if it is damaged, restart each proxy before Kubo, and then remove the file",
+                path.display()
+            ))
+        })?;
         let mut state = State::default();
         for (cid, guards) in saved {
             state.add_unanswered(cid, guards);
@@ -208,9 +263,13 @@ impl Kubo {
         let late = Some(Arc::new(LateRequests {
             state: state.into(),
             file: file.into(),
+            needs_write: false.into(),
             turn: ().into(),
+            dir: dir.to_owned(),
+            disk: env.disk.clone(),
+            executor: env.executors.serial_executor(STOPPED_NAME),
         }));
-        Self { late, ..self }
+        Ok(Self { late, ..self })
     }
 
     /// Runs a request that can remove the pin of a CID, or add its guard.
@@ -222,6 +281,7 @@ impl Kubo {
         let Some(requests) = &self.late else {
             return request.await;
         };
+        requests.check_stopped().await;
         requests.state.lock().begin(cid)?;
         let mut running = Running {
             requests,
@@ -264,7 +324,8 @@ impl Kubo {
         if let Some(late) = &self.late {
             for (cid, Unanswered { guards, .. }) in &late.state.lock().unanswered {
                 let guards = guards.current.iter().chain(&guards.ended);
-                pins.extend(guards.map(|guard| guard.block(*cid).cid));
+                let forms = guards.flat_map(|guard| guard.forms(*cid));
+                pins.extend(forms.map(|form| form.cid));
             }
         }
         pins
@@ -277,7 +338,7 @@ impl Kubo {
             return Ok(found);
         };
         let _turn = late.turn.lock().await;
-        let Some(request) = late.unanswered(cid).filter(Unanswered::may_arrive) else {
+        let Some(request) = late.unanswered(cid).filter(|it| it.may_arrive) else {
             return Ok(found);
         };
         let guard = request
@@ -291,24 +352,35 @@ impl Kubo {
                 .replace_guard(cid, Some(Guard { mode, nonce }));
             Guard { mode, nonce }
         });
-        let block = guard.block(cid);
-        let stored = self.pin_name(block.cid, PinMode::Recursive, false);
-        let refusal = match stored.await? {
-            Some(_) => None,
-            None => match self.send_recorded(cid, self.put_pinned(&block)).await {
-                Err(IpfsError::Rejected(error)) => Some(error),
-                put => put.map(|()| None)?,
-            },
-        };
+        let refusal = self.add_guard(cid, guard).await?;
         late.state.lock().set_refusal(cid, refusal);
         // The request may have arrived before the guard.
         self.stored_pin_mode(cid).await
     }
 
+    /// Makes sure that Kubo has one form of a guard. Returns its first error if it refuses all of them.
+    async fn add_guard(&self, cid: Cid, guard: Guard) -> Result<Option<String>, IpfsError> {
+        let (forms, mut refusal) = (guard.forms(cid), None);
+        for (n, form) in forms.iter().enumerate() {
+            match self.pin_name(form.cid, PinMode::Recursive, false).await {
+                Ok(Some(_)) => return Ok(None),
+                Err(IpfsError::Rejected(_)) if n > 0 => {}
+                stored => drop(stored?),
+            }
+        }
+        for form in &forms {
+            match self.send_recorded(cid, self.put_pinned(form)).await {
+                Err(IpfsError::Rejected(error)) => refusal = refusal.or(Some(error)),
+                put => return put.map(|()| None),
+            }
+        }
+        Ok(refusal)
+    }
+
     /// Implements [`crate::IpfsNode::check_guard`].
     pub(super) fn guard_refusal(&self, cid: Cid) -> Option<IpfsError> {
         let request = self.late.as_ref()?.unanswered(cid);
-        let refusal = request.filter(Unanswered::may_arrive)?.refusal?;
+        let refusal = request.filter(|it| it.may_arrive)?.refusal?;
         Some(IpfsError::Rejected(format!(
             "failed to guard the pin against a late request: {refusal}"
         )))
@@ -332,9 +404,10 @@ impl Kubo {
         let Some(late) = self.late_requests(cid) else {
             return Ok(true);
         };
+        late.check_stopped().await;
         self.guarded_pin_mode(cid).await?;
         let _turn = late.turn.lock().await;
-        let has_arrived = || late.unanswered(cid).is_some_and(|it| !it.may_arrive());
+        let has_arrived = || late.unanswered(cid).is_some_and(|it| !it.may_arrive);
         let had_arrived = has_arrived();
         let found = self.stored_pin_mode(cid).await?;
         if found.is_none() {
@@ -346,13 +419,13 @@ impl Kubo {
         if ends || wanted.is_none() && found.is_none() {
             late.state.lock().replace_guard(cid, None);
         }
+        if wanted.is_none() && found.is_some() && late.state.lock().take_report(cid) {
+            // Such a pin may also belong to a user of Kubo.
+            let hint = "unless it is your own pin, remove it with `ipfs pin rm` on Kubo";
+            tracing::warn!(%cid, hint, "late request may have left pin in Kubo");
+        }
         // The CID stays until its guard is gone, so that a failed removal is repeated.
         if self.remove_ended_guards(late, cid).await && ends && has_arrived() {
-            if wanted.is_none() && found.is_some() {
-                // Such a pin may also belong to a user of Kubo.
-                let hint = "unless it is your own pin, remove it with `ipfs pin rm` on Kubo";
-                tracing::warn!(%cid, hint, "late request may have left pin in Kubo");
-            }
             late.state.lock().unanswered.remove(&cid);
             let _ = late.save().await;
         }
@@ -365,11 +438,9 @@ impl Kubo {
         if late.save().await.is_err() {
             return false;
         }
-        for guard in late
-            .unanswered(cid)
-            .map_or(Vec::new(), |it| it.guards.ended)
-        {
-            let command = Command::new("pin/rm").with_argument("arg", guard.block(cid).cid);
+        let ended = late.unanswered(cid).map(|it| it.guards.ended);
+        for form in ended.iter().flatten().flat_map(|guard| guard.forms(cid)) {
+            let command = Command::new("pin/rm").with_argument("arg", form.cid);
             let removal = self
                 .rpc
                 .post_json::<de::IgnoredAny>(command, self.timeouts.request);
@@ -394,16 +465,6 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn full_disk_of_the_embedded_node_is_a_disk_fault() {
-        let (path, text) = ("blocks".into(), "no storage space".into());
-        let error = crate::embedded::StoreError::DiskFull { path, text };
-        assert!(is_disk_fault(&error.to_string()));
-        assert!(!is_disk_fault(
-            "quota exceeded: the tenant has 5 of 5 bytes"
-        ));
-    }
-
     #[tokio::test]
     async fn full_list_takes_no_further_cid() {
         let cid = |n: usize| {
@@ -416,5 +477,9 @@ mod tests {
         (0..CIDS_MAX).for_each(|n| state.add_unanswered(cid(n), Guards::default()));
         assert!(state.begin(cid(CIDS_MAX)).is_err());
         assert_eq!(state.begin(cid(0)), Ok(()));
+        for request in state.unanswered.values_mut() {
+            request.may_arrive = false;
+        }
+        assert_eq!(state.begin(cid(CIDS_MAX)), Ok(()));
     }
 }

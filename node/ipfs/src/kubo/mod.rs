@@ -52,7 +52,7 @@ use super::{
 
 pub use self::{
     blocks::CORRUPT_IN_KUBO, collection::is_aborted_collection, integrity::only_kubo_reads,
-    inventory::NetworkUse, late::is_disk_fault, rpc::RequestDurations,
+    inventory::NetworkUse, late::FILE_NAME as REQUEST_FILE, rpc::RequestDurations,
 };
 
 /// Timeouts of the requests to Kubo.
@@ -375,6 +375,9 @@ impl IpfsNode for Kubo {
     }
 
     fn begin_upload(&self) -> Box<dyn Upload> {
+        if let Some(late) = &self.late {
+            late.require_write();
+        }
         Box::new(self.clone())
     }
 

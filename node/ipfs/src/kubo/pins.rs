@@ -140,7 +140,7 @@ impl Kubo {
             self.search_root(request.cid).await?;
         }
         let running = self.abandoned.begin(request.cid);
-        let response = running.send(self, command, may_remove_pin);
+        let response = Box::pin(running.send(self, command, may_remove_pin));
         let pinned = self.follow_pin(response, progress).await;
         if !matches!(
             pinned,

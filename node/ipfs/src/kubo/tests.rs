@@ -116,7 +116,7 @@ async fn pin(kubo: &Kubo, request: NodePinRequest) -> (Result<(), IpfsError>, Ve
 }
 
 #[tokio::test]
-async fn guard_against_late_request_ends_after_an_hour_with_a_pin() {
+async fn guard_against_late_request_ends_with_the_proxy_and_a_pin() {
     let pins = Arc::new(Mutex::new(vec![ROOT.to_owned()]));
     let node_pins = pins.clone();
     let server = ScriptedServer::new(move |got| {
@@ -138,7 +138,12 @@ async fn guard_against_late_request_ends_after_an_hour_with_a_pin() {
         plain(200, &format!("{body}\n"))
     });
     let (dir, env) = (tempfile::tempdir().unwrap(), real::env());
-    let start = || kubo(&server).with_request_file(dir.path(), &env);
+    let start = async || {
+        kubo(&server)
+            .with_request_file(dir.path(), &env)
+            .await
+            .unwrap()
+    };
     let (root, mode) = (cid(ROOT), Some(PinMode::Recursive));
     assert!(start().await.unpin(root).await.is_err());
     assert_eq!(start().await.pin_mode(root).await, Ok(mode));
@@ -162,11 +167,23 @@ async fn guard_against_late_request_ends_after_an_hour_with_a_pin() {
     pins.lock().unwrap().push(guard);
     assert_eq!(update(mode, add).await, (true, 2));
     tokio::time::pause();
-    tokio::time::advance(Duration::from_secs(3600)).await;
+    tokio::time::advance(Duration::from_secs(30 * 86_400)).await;
     tokio::time::resume();
+    assert_eq!(update(mode, |_| {}).await, (true, 2));
+    std::fs::write(dir.path().join("proxy-stopped"), "").unwrap();
     assert_eq!(update(mode, remove).await, (false, 1));
     assert_eq!(update(mode, add).await, (true, 1));
     assert_eq!(start().await.guarded_cids(), []);
+    assert!(!dir.path().join("proxy-stopped").exists());
+
+    std::fs::write(dir.path().join("kubo-requests"), "damaged").unwrap();
+    let damaged = kubo(&server).with_request_file(dir.path(), &env).await;
+    assert!(
+        damaged
+            .unwrap_err()
+            .to_string()
+            .contains("restart each proxy")
+    );
 }
 
 #[tokio::test]
@@ -175,11 +192,17 @@ async fn request_without_record_is_not_sent() {
     let dir = tempfile::tempdir().unwrap();
     let node = kubo(&server)
         .with_request_file(dir.path(), &real::env())
-        .await;
+        .await
+        .unwrap();
     std::fs::create_dir(dir.path().join("kubo-requests")).unwrap();
+    let block = collection::directory_of(&[], "");
+    assert!(node.begin_upload().put(vec![block]).await.is_err());
     let error = node.unpin(cid(ROOT)).await.unwrap_err().to_string();
     assert!(error.starts_with("failed to write the file"), "{error}");
-    assert!(is_disk_fault(&error) && node.check_writes().await.is_err());
+    assert!(
+        ipfs_cluster_protocol::api::failure::PinFailure::parse(&error).is_of_disk()
+            && node.check_writes().await.is_err()
+    );
     assert_eq!(node.guarded_cids(), []);
     std::fs::remove_dir(dir.path().join("kubo-requests")).unwrap();
     assert_eq!(node.check_writes().await, Ok(()));

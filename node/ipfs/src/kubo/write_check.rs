@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ipfs_cluster_protocol::{
+    api::failure::PinFailure,
     content::{Block, RAW, hash::HashFunction},
     id::{Cid, WideCid},
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Kubo, is_disk_fault};
+use super::Kubo;
 use crate::IpfsError;
 
 /// Interval between two checks while writes succeed.
@@ -63,7 +64,8 @@ impl WriteCheck {
         let cid = Cid(WideCid::new_v1(RAW, HashFunction::SHA2_256.digest(&data)));
         match kubo.send_blocks(&[Block { cid, data }]).await {
             Err(IpfsError::Rejected(text))
-                if is_disk_fault(&text) || OTHER_CAUSES.iter().any(|part| text.contains(part)) => {}
+                if PinFailure::parse(&text).is_of_disk()
+                    || OTHER_CAUSES.iter().any(|part| text.contains(part)) => {}
             sent => sent?,
         }
         *self.0.lock() = Schedule {

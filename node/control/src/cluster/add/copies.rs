@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::{
-    causes::{check_disks, is_of_disk},
+    causes::check_disks,
     cluster::{Cluster, ClusterError},
 };
 
@@ -330,7 +330,7 @@ impl<'a> CopyCheck<'a> {
             let attempts = holders.filter_map(|peer| tables.last_status(peer, pin.seq)?.1);
             let mut errors = attempts.map(|attempt| &attempt.error);
             errors
-                .find(|error| is_of_disk(&PinFailure::parse(error)))
+                .find(|error| PinFailure::parse(error).is_of_disk())
                 .cloned()
         })
     }

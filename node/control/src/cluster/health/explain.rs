@@ -19,6 +19,8 @@ use ipfs_cluster_protocol::{
             PinExplanation, ReplicaStatus,
         },
         pin::Pin as ApiPin,
+        steps::Unplaced,
+        tally::CopyState,
         time::Time,
     },
     id::{Cid, PeerId, Rev},
@@ -34,7 +36,7 @@ use tokio::time::{Instant, timeout_at};
 use self::cause::{Facts, HolderFacts, RepairFacts};
 use super::hints::{limit_hint, rule_hint};
 use crate::{
-    cluster::{Cluster, ClusterError, pins::parts::has_lost_holder},
+    cluster::{Cluster, ClusterError, pins::status::StatusView},
     monitor::Storage,
     status::StatusTables,
 };
@@ -52,11 +54,12 @@ fn label(member: &Member) -> String {
     }
 }
 
-fn owner_of_factors(pin: &Pin) -> Option<&'static str> {
+/// Returns the kind of a pin whose factors `pin set` of its CID does not change.
+fn foreign_factors(pin: &Pin) -> Option<Unplaced> {
     match (pin.spec.pin_type, &pin.claims) {
-        (PinType::Data, Some(claims)) => (claims.of_tenants > 0).then_some("tenant"),
+        (PinType::Data, Some(claims)) => (claims.of_tenants > 0).then_some(Unplaced::OfTenant),
         (PinType::Data, None) => None,
-        _ => Some("root with `pin set`"),
+        _ => Some(Unplaced::Shard),
     }
 }
 
@@ -95,6 +98,10 @@ fn unmet_rule(candidates: &Candidates, members: &[Member], pin: &Pin) -> Option<
     ))
 }
 
+fn labeled(candidates: &[(Member, Option<Obstacle>)]) -> Vec<(String, Option<Obstacle>)> {
+    Vec::from_iter(candidates.iter().map(|(member, why)| (label(member), *why)))
+}
+
 fn to_candidate((member, obstacle): (Member, Option<Obstacle>)) -> PinCandidate {
     PinCandidate {
         id: member.peer,
@@ -106,6 +113,7 @@ fn to_candidate((member, obstacle): (Member, Option<Obstacle>)) -> PinCandidate 
 impl Cluster {
     /// Explains one pin, without the parts of sharded content.
     async fn explain_pin(&self, cid: Cid) -> Result<PinExplanation, ClusterError> {
+        let view = self.checked_status_view(false).await?;
         let deadline = Instant::now() + PEERS_TIMEOUT;
         let read = move |state: &dyn StateRead| {
             let header = StateHeader::load(state)?;
@@ -123,20 +131,14 @@ impl Cluster {
             let attempts = self.attempts(pin, holding.clone(), deadline);
             let (attempts, (found, access)) = tokio::join!(attempts, found);
             (discovery, browsers) = (Some(found), access);
-            for (member, attempts) in attempts {
-                let (facts, peer) = self.explain_holder(pin, &member, attempts, now);
-                holders.push(facts);
-                peers.push(peer);
-            }
+            let explain =
+                |(member, attempts)| self.explain_holder(pin, &member, &view, attempts, now);
+            (holders, peers) = attempts.into_iter().filter_map(explain).unzip();
         }
-        let has_lost_holder = pin.as_ref().is_some_and(has_lost_holder);
-        let repair = match has_lost_holder {
-            true => self.repair_facts(paused_until, now, deadline).await,
-            false => RepairFacts::Active,
-        };
-        let has_leader = self.0.consensus.leader().borrow().is_some()
-            && self.latest_problems().is_none_or(|(_, quorum)| quorum);
-        let labeled = candidates.iter().map(|(member, why)| (label(member), *why));
+        let tally = pin.as_ref().map(|pin| self.tally(pin, &view));
+        let (has_lost_holder, was_lost) =
+            tally.map_or((false, false), |it| (it.has_lost_holder, it.was_lost));
+        let has_leader = self.has_leader();
         let facts = Facts {
             cid,
             now,
@@ -144,15 +146,19 @@ impl Cluster {
             members: members.len(),
             voters: self.voters(&members, has_leader),
             has_leader,
-            was_lost: pin.iter().any(|pin| self.0.replicas.is_lost(pin.seq)),
+            was_lost,
+            doubted: pin.as_ref().and_then(|pin| self.doubted_holder(pin, &view)),
             is_sharded: pin.iter().any(|pin| pin.spec.pin_type != PinType::Data),
             limit_hint: limit_hint(&self.0.monitor, &blocked(&candidates), &members),
             holders,
-            candidates: labeled.collect(),
+            candidates: labeled(&candidates),
             has_lost_holder,
-            owner_of_factors: pin.as_ref().and_then(owner_of_factors),
+            foreign_factors: pin.as_ref().and_then(foreign_factors),
             target_copies: pin.as_ref().map_or(0, |pin| pin.target_copies),
-            repair,
+            repair: match has_lost_holder {
+                true => self.repair_facts(paused_until, now, deadline).await,
+                false => RepairFacts::Active,
+            },
             max_size: pin.as_ref().and_then(|pin| pin.spec.placement().max_size),
             unmet_rule: pin.as_ref().and_then(|pin| unmet_rule(&all, &members, pin)),
         };
@@ -250,10 +256,12 @@ impl Cluster {
         &self,
         pin: &Pin,
         member: &Member,
+        view: &StatusView,
         attempts: Option<PinAttempts>,
         now: Timestamp,
-    ) -> (HolderFacts, ExplainedPeer) {
+    ) -> Option<(HolderFacts, ExplainedPeer)> {
         let (monitor, peer) = (&self.0.monitor, &member.peer);
+        let column = view.peers.iter().find(|column| column.peer == *peer)?;
         let progress = Progress::new(&self.0.tables, pin, peer, attempts);
         let ping = monitor.last_ping(peer);
         let is_up = monitor.availability(member) != Availability::Down;
@@ -270,21 +278,14 @@ impl Cluster {
         };
         let blocks = progress.response.as_ref().map(|known| known.blocks);
         let error = ipfs_error.or(progress.error);
-        // A peer that is down never reports on later changes of the pin, such as those of the repair.
-        let phase = match is_up {
-            true => progress.phase,
-            false => self
-                .0
-                .tables
-                .read(|tables| tables.last_phase(peer, pin.seq)),
-        };
+        let copy = self.0.tables.read(|tables| column.holder(pin, tables)).copy;
         let facts = HolderFacts {
             name: label(member),
             status,
             is_draining: member.is_draining(),
-            has_replica: phase == Some(PinPhase::Pinned),
-            has_unassigned_damage: monitor.report_of(peer).has_unassigned_damage,
-            is_known: progress.is_known,
+            // The response is newer than the table.
+            has_replica: copy == CopyState::Whole || status == ReplicaStatus::Pinned,
+            is_known: copy != CopyState::Unknown,
             since,
             failed: progress.failed.unwrap_or(0),
             blocks,
@@ -313,7 +314,12 @@ impl Cluster {
             search: progress.response.and_then(|known| known.search),
             reachability: reachability.filter(|_| is_up),
         };
-        (facts, explained)
+        Some((facts, explained))
+    }
+
+    fn has_leader(&self) -> bool {
+        self.0.consensus.leader().borrow().is_some()
+            && self.latest_problems().is_none_or(|(_, quorum)| quorum)
     }
 
     /// Returns the names of the voters, and whether they respond.
@@ -354,8 +360,6 @@ struct Progress {
     /// Number of failed attempts, if known.
     failed: Option<u32>,
     error: Option<String>,
-    /// Whether the status table of the peer is known.
-    is_known: bool,
 }
 
 impl Progress {
@@ -383,7 +387,6 @@ impl Progress {
             phase_since,
             failed,
             error: Some(error).filter(|error| !error.is_empty()),
-            is_known,
         }
     }
 

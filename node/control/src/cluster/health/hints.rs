@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipfs_cluster_protocol::{
     api::hint::Reason,
+    api::steps::{Unplaced, make_room},
     id::{Cid, PeerId},
     pin::ReplicationError,
     placement::{Candidates, Obstacle, Rules, UnmetRule},
@@ -15,7 +16,7 @@ use ipfs_cluster_protocol::{
 };
 
 use crate::{
-    causes::{NAMED_PEERS_MAX, RECOVER_QUORUM, list, make_room, raise_limit},
+    causes::{NAMED_PEERS_MAX, RECOVER_QUORUM, list, raise_limit},
     cluster::{Cluster, ClusterError},
     monitor::Monitor,
 };
@@ -106,7 +107,7 @@ pub(crate) fn placement_hint(
         others => reasons.push(format!("{others} other peers are also unavailable")),
     }
     let cause = match reasons.as_slice() {
-        [] => make_room("minimum factor"),
+        [] => make_room(Unplaced::BelowMinimum),
         reasons => reasons.join(", "),
     };
     match cid.to_string().as_str() {

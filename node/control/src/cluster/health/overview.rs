@@ -44,7 +44,6 @@ use super::{
     problems::{MemberSituation, ProblemLog, Situation},
 };
 use crate::{
-    causes::step_for_failure,
     cluster::{Cluster, ClusterError, entries_left},
     monitor::StoreFault,
     status::ReplicaIndex,
@@ -70,8 +69,8 @@ const NAMED_PINS_MAX: usize = 3;
 #[derive(Debug)]
 struct Observation {
     at: Instant,
-    /// Revision of the count of the pins.
-    counted: Rev,
+    /// Version of the count of the pins.
+    counted: (Rev, Option<PinClasses>),
     leader: Option<PeerId>,
     quorum: bool,
     voters: u32,
@@ -92,6 +91,8 @@ pub(crate) struct Observer {
     has_metrics: AtomicBool,
     /// Members that have not responded to a request for a client, with the end of the request.
     silent: Mutex<BTreeMap<PeerId, Instant>>,
+    /// Whether they have changed since the latest observation began.
+    has_silence_changed: AtomicBool,
     pub(super) history: History,
 }
 
@@ -126,6 +127,7 @@ impl Default for Observer {
             latest: Mutex::default(),
             has_metrics: AtomicBool::new(false),
             silent: Mutex::default(),
+            has_silence_changed: AtomicBool::new(false),
             history: History::default(),
             state: tokio::sync::Mutex::new(ObserverState {
                 problems: ProblemLog::default(),
@@ -304,7 +306,7 @@ impl Cluster {
             .lock()
             .as_ref()
             .map(|latest| latest.counted);
-        let is_counted = is_first || counted != Some(counter.counted());
+        let is_counted = is_first || counted != Some(counter.version());
         let is_starting = |code: &ProblemCode| {
             matches!(code, ProblemCode::Recovering | ProblemCode::StatusUnknown)
         };
@@ -314,24 +316,34 @@ impl Cluster {
         let is_whole = |(codes, _): (Vec<_>, _)| !codes.contains(&ProblemCode::ContentLost);
         let has_new_damage =
             self.damage_problem().is_some() && self.latest_problems().is_some_and(is_whole);
-        match self.probe_members().await || is_counted || was_starting || has_new_damage {
+        self.probe_members(|_| true).await;
+        let has_changed = self.0.observer.has_silence_changed.load(Ordering::Relaxed);
+        match has_changed || is_counted || was_starting || has_new_damage {
             true => self.observe(Duration::ZERO).await,
             false => self.observe(OBSERVATION_AGE_MAX).await,
         }
     }
 
-    /// Asks each member whose ping is still valid, because it may have stopped since. Returns whether the silent
-    /// members have changed.
-    async fn probe_members(&self) -> bool {
+    /// Asks the members without a connection, so that the status does not show the copies of a stopped one as certain.
+    pub(in crate::cluster) async fn probe_disconnected(&self) {
+        let is_unknown = |peer: &PeerId| !self.is_reachable(peer) && !self.is_silent(peer);
+        Box::pin(self.probe_members(is_unknown)).await;
+    }
+
+    /// Asks each selected member whose ping is still valid, because it may have stopped since.
+    async fn probe_members(&self, is_selected: impl Fn(&PeerId) -> bool) {
         let (members, expired) = (
             self.member_watch().borrow().clone(),
             self.0.monitor.expired_pings(),
         );
-        let asked = members
-            .members
-            .keys()
-            .filter(|peer| **peer != self.0.local_peer && !expired.contains(peer));
-        let probes = asked.map(|peer| async move {
+        let is_open = |peer: &PeerId| {
+            *peer != self.0.local_peer
+                && members.members.contains_key(peer)
+                && !expired.contains(peer)
+        };
+        let asked = members.members.keys();
+        let asked = Vec::from_iter(asked.filter(|peer| is_open(peer) && is_selected(peer)));
+        let probes = asked.iter().copied().map(|peer| async move {
             let started_at = Instant::now();
             let is_silent = self.is_silent(peer)
                 || match timeout(LEADER_TIMEOUT, self.call(peer, RpcRequest::Metrics)).await {
@@ -346,12 +358,14 @@ impl Cluster {
         });
         let silent = BTreeMap::from_iter(join_all(probes).await.into_iter().flatten());
         let mut known = self.0.observer.silent.lock();
-        let has_changed = !known.keys().eq(silent.keys());
-        *known = silent;
-        has_changed
+        let before = Vec::from_iter(known.keys().cloned());
+        known.retain(|peer, _| is_open(peer) && !asked.contains(&peer));
+        known.extend(silent);
+        let has_changed = &self.0.observer.has_silence_changed;
+        has_changed.fetch_or(!known.keys().eq(&before), Ordering::Relaxed);
     }
 
-    fn is_silent(&self, peer: &PeerId) -> bool {
+    pub(in crate::cluster) fn is_silent(&self, peer: &PeerId) -> bool {
         self.0.observer.silent.lock().get(peer).copied() > self.0.net.last_received(peer)
     }
 
@@ -365,6 +379,8 @@ impl Cluster {
             return latest;
         }
         self.report_damage();
+        let has_changed = &self.0.observer.has_silence_changed;
+        has_changed.store(false, Ordering::Relaxed);
         let observation = Arc::new(self.observe_now(&mut state).await);
         *self.0.observer.latest.lock() = Some(observation.clone());
         observation
@@ -385,7 +401,7 @@ impl Cluster {
         // The time of the requests does not count, because an election can take as long.
         let unconfirmed = started.saturating_duration_since(observer.quorum_at);
         let quorum = unconfirmed < QUORUM_LOST_AFTER;
-        let (counted, counts) = (self.0.replica_counter.counted(), self.0.replicas.counts());
+        let (counted, counts) = (self.0.replica_counter.version(), self.0.replicas.counts());
         let (unconfirmed_pins, pins_below_minimum) =
             observer.lasting_pins(&self.0.replicas, started);
         let lost = self.first_lost_pins().await;
@@ -420,7 +436,7 @@ impl Cluster {
             unconfirmed_pins,
             pins_below_minimum,
             pin_error: self.last_pin_error(),
-            lost_error: self.error_of_lost_pins(),
+            lost_errors: self.errors_of_lost_pins(),
             counts,
             repair,
             paused_until: stored.paused_until,
@@ -589,29 +605,26 @@ impl Cluster {
     fn last_pin_error(&self) -> Option<PinFailure> {
         let pins = self.0.replicas.worst_failing_pins();
         let seqs = Vec::from_iter(pins.iter().take(FAILING_PINS_EXAMINED).map(PinSeq));
-        self.last_error(&seqs)
+        self.errors_of(&seqs).into_iter().next()
     }
 
-    /// Returns the error of a lost pin, if the examined ones all need the same step.
-    fn error_of_lost_pins(&self) -> Option<PinFailure> {
+    fn errors_of_lost_pins(&self) -> Vec<Vec<PinFailure>> {
         let seqs = self.0.replicas.lost_pins(PinSeq(0), FAILING_PINS_EXAMINED);
-        let mut errors = seqs.iter().map(|seq| self.last_error(&[*seq]));
-        let step = |error: &PinFailure| step_for_failure(error, "");
-        let first = errors.next()??;
-        errors
-            .all(|error| error.is_some_and(|error| step(&error) == step(&first)))
-            .then_some(first)
+        seqs.iter().map(|seq| self.errors_of(&[*seq])).collect()
     }
 
-    fn last_error(&self, seqs: &[PinSeq]) -> Option<PinFailure> {
+    /// Returns the errors of the failed attempts, the latest first.
+    pub(in crate::cluster) fn errors_of(&self, seqs: &[PinSeq]) -> Vec<PinFailure> {
         self.0.tables.read(|tables| {
             let infos = tables.all().flat_map(|table| {
                 let phases = table.phases();
                 seqs.iter().filter_map(|seq| phases.get(*seq)?.1)
             });
             let failed = infos.filter(|info| info.attempts > 0 && !info.error.is_empty());
-            let last = failed.max_by_key(|info| info.phase_since);
-            last.map(|info| PinFailure::parse(&info.error))
+            let mut failed = Vec::from_iter(failed);
+            failed.sort_by_key(|info| info.phase_since);
+            let errors = failed.iter().rev();
+            errors.map(|info| PinFailure::parse(&info.error)).collect()
         })
     }
 }

@@ -5,7 +5,7 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use ipfs_cluster_ipfs::{GUARD_INTERVAL, IpfsError};
+use ipfs_cluster_ipfs::{IpfsError, guard_interval};
 use ipfs_cluster_protocol::{
     api::overview::{ProblemCode, Severity},
     id::{Cid, PinSeq},
@@ -168,7 +168,7 @@ impl Cluster {
     /// Restores the pins that a late request has removed, and ends their guards in time.
     async fn follow_late_requests(&self) {
         loop {
-            sleep(GUARD_INTERVAL).await;
+            sleep(guard_interval(self.0.ipfs.guarded_cids().len())).await;
             for cid in self.0.ipfs.guarded_cids() {
                 if let Err(error) = self.update_guard(cid).await {
                     tracing::debug!(%cid, %error, "failed to update guard of pin");

@@ -62,8 +62,8 @@ pub(super) struct Situation {
     pub(super) pins_below_minimum: u64,
     /// Last error of a pin that cannot be fetched.
     pub(super) pin_error: Option<PinFailure>,
-    /// Error that stands for those of the lost pins.
-    pub(super) lost_error: Option<PinFailure>,
+    /// Errors of the holders of each of the first lost pins.
+    pub(super) lost_errors: Vec<Vec<PinFailure>>,
     /// Report of the leader.
     pub(super) repair: Option<RepairReport>,
     /// End of the pause by an operator.
@@ -325,7 +325,7 @@ impl Detector<'_> {
             } else if member.is_up && member.is_silent {
                 Finding::new(
                     format!("{name} does not respond to {local}"),
-                    format!("check {name} and its network"),
+                    causes::check_silent(name),
                 )
             } else if member.is_up && member.lacks_status && has_pins {
                 let message = format!("{name} has not reported the status of its pins yet");
@@ -387,7 +387,10 @@ impl Detector<'_> {
             let pins = pin_count(member.lost_pins);
             let mut message = format!("{name} lost content of {pins} and tries to fetch it again");
             if member.report.has_unassigned_damage {
-                message = format!("{message}; it {}", causes::UNASSIGNED_DAMAGE);
+                message = format!(
+                    "{message}; it {}",
+                    causes::Doubt::UnassignedDamage.predicate()
+                );
             }
             let hint = format!(
                 "check the disk of {name}, run `ipfs-cluster-ctl verify --wait` if this lasts, and list the pins: \

@@ -5,11 +5,10 @@ use std::{sync::Arc, time::Duration};
 use futures::FutureExt;
 use ipfs_cluster_consensus::storage::{ChangeSet, StateStore};
 use ipfs_cluster_protocol::{
-    api::overview::PinClasses,
+    api::{overview::PinClasses, time::Time},
     command::{Command, LEVEL_COPIES},
     id::{PeerId, PinSeq, Rev},
     limits::{PAGE_MAX, RECORDED_COPIES_MAX},
-    placement::Availability,
     state::{Member, StateHeader, StateRead, query},
 };
 use ipfs_cluster_runtime::{env::wall_clock, member_watch::MemberWatch};
@@ -56,8 +55,13 @@ pub(crate) struct ReplicaCounter {
     index: ReplicaIndex,
     leader: Leader,
     wanted: Notify,
-    /// Revision of the last count.
-    counted: watch::Sender<Rev>,
+    counted: watch::Sender<LastCount>,
+}
+
+#[derive(Debug, Default)]
+struct LastCount {
+    rev: Rev,
+    started_at: Option<Instant>,
 }
 
 impl ReplicaCounter {
@@ -74,23 +78,27 @@ impl ReplicaCounter {
         }
     }
 
-    /// Waits until a small index contains the changes that this peer has applied.
+    /// Waits until a small index contains the changes that this peer has applied, and its status tables.
     pub(crate) async fn count_recent_pins(&self) {
-        let rev = self.state.applied().borrow().rev;
-        let mut counted = self.counted.subscribe();
         let index = &self.index;
-        let is_fast = index.counts().is_some() && index.block_count() <= SMALL_INDEX_BLOCKS;
-        if *counted.borrow() >= rev || !is_fast {
+        if index.counts().is_none() || index.block_count() > SMALL_INDEX_BLOCKS {
             return;
         }
+        let (rev, called_at) = (self.state.applied().borrow().rev, Instant::now());
+        let mut counted = self.counted.subscribe();
         self.wanted.notify_one();
-        let recent = counted.wait_for(|counted| *counted >= rev);
+        let recent = counted.wait_for(|it| it.rev >= rev && it.started_at >= Some(called_at));
         let _ = timeout(RECENT_COUNT_TIMEOUT, recent).await;
     }
 
-    /// Returns the revision of the last count.
-    pub(crate) fn counted(&self) -> Rev {
-        *self.counted.borrow()
+    /// Returns a value that changes with the revision and with the result of the count.
+    pub(crate) fn version(&self) -> (Rev, Option<PinClasses>) {
+        let untimed = |classes| PinClasses {
+            counted_at: Time::ZERO,
+            ..classes
+        };
+        let rev = self.counted.borrow().rev;
+        (rev, self.index.classes().map(untimed))
     }
 
     pub(crate) async fn next_count(&self) {
@@ -114,7 +122,7 @@ impl ReplicaCounter {
     async fn record_after_counts(&self) {
         let mut counted = self.counted.subscribe();
         while counted.changed().await.is_ok() {
-            let as_of = *counted.borrow_and_update();
+            let as_of = counted.borrow_and_update().rev;
             if let Err(e) = self.record_copies(as_of).await {
                 tracing::debug!(error = %e, "failed to record copies of pins");
             }
@@ -145,6 +153,7 @@ impl ReplicaCounter {
         let mut processed = Rev(0);
         let mut has_tables = false;
         loop {
+            let started_at = Some(Instant::now());
             if let Some(changed) = changes.next(processed).now_or_never() {
                 processed = changed.up_to;
                 if let Err(e) = self.update_replica_index(&changed).await {
@@ -157,7 +166,10 @@ impl ReplicaCounter {
             has_tables = has_tables || started.elapsed() >= TABLES_TIMEOUT || self.has_tables();
             if has_tables {
                 match self.count_replicas().await {
-                    Ok(()) => drop(self.counted.send_replace(processed)),
+                    Ok(()) => drop(self.counted.send_replace(LastCount {
+                        rev: processed,
+                        started_at,
+                    })),
                     Err(e) => tracing::debug!(error = %e, "failed to count replicas"),
                 }
             }
@@ -242,8 +254,7 @@ impl ReplicaCounter {
         let monitor = &self.monitor;
         let present = members.into_iter().map(|member| ReplicaMember {
             number: member.number,
-            is_live: monitor.availability(&member) != Availability::Down
-                && monitor.uncounted_store(&member.peer).is_none(),
+            is_live: monitor.is_live(&member),
             peer: member.peer,
         });
         Ok(ReplicaMembers {

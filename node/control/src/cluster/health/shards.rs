@@ -1,6 +1,6 @@
 //! Finds sharded content of which a part has no pin, for example after a partial restore.
 //!
-//! No peer stores the root itself, so the replica index counts it as replicated.
+//! No peer stores the root itself, so the replica index cannot judge it.
 
 use std::{collections::BTreeSet, time::Duration};
 

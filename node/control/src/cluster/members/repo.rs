@@ -6,11 +6,9 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt};
-use ipfs_cluster_ipfs::{
-    GcEvent, IpfsError, IpfsStream, RepoStat,
-    kubo::{is_aborted_collection, is_disk_fault},
-};
+use ipfs_cluster_ipfs::{GcEvent, IpfsError, IpfsStream, RepoStat, kubo::is_aborted_collection};
 use ipfs_cluster_protocol::{
+    api::failure::PinFailure,
     api::peers::{RepoGc, RepoGcKey, RepoGcPeer, SparedBlocks},
     codec,
     limits::FRAME_BYTES_MAX,
@@ -67,7 +65,9 @@ impl NeededPin {
             true => format!(
                 "{cid}, whose pin was interrupted; run `trash restore` or `trash empty` with `--reason interrupted`"
             ),
-            false if is_disk_fault(cause) => format!("{cid}; {}", check_disks("this peer")),
+            false if PinFailure::parse(cause).is_of_disk() => {
+                format!("{cid}; {}", check_disks("this peer"))
+            }
             false => format!(
                 "{cid}, which lacks confirmed copies elsewhere; try again when its other holders run and have hashed \
                  their copies, or else add or restore its content again, or unpin it"

@@ -12,6 +12,7 @@ mod request_lists;
 pub(super) mod rules;
 pub mod selection;
 pub(super) mod status;
+mod tally;
 
 use std::time::Duration;
 

@@ -1,24 +1,24 @@
 //! Judges sharded content by its worst part, because no peer stores the root.
 
-use std::{collections::BTreeMap, iter::once, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter::once,
+    time::Duration,
+};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
-    api::{
-        overview::ReplicaClass,
-        status::{GlobalPinInfo, PinInfoShort, TrackerStatus},
-        tally::Tally,
-    },
+    api::{overview::ReplicaClass, status::GlobalPinInfo},
     id::Cid,
     limits::PAGE_MAX,
-    pin::{Holders, Pin, PinSpec, PinType},
+    pin::{Pin, PinSpec, PinType},
     state::query,
 };
 use tokio::time::Instant;
 
 use super::status::StatusView;
 use crate::{
-    causes::UNASSIGNED_DAMAGE,
+    causes::{Doubt, Loss},
     cluster::{Cluster, ClusterError, add::sharded::read_shard_list},
 };
 
@@ -40,20 +40,25 @@ pub(crate) enum PartState {
     Unread,
     Unavailable,
     NotPinned,
-    Lost,
+    Lost(Loss),
 }
 
 #[derive(Debug)]
 pub(crate) struct WorstPart {
     pub(crate) cid: Cid,
     pub(crate) state: PartState,
-    /// Name of a peer whose copy of any part may contain damage that it has found.
-    pub(crate) doubted: Option<String>,
+    /// Name of a peer whose copy of any part is in doubt.
+    pub(crate) doubted: Option<(String, Doubt)>,
 }
 
 /// Returns the list of the shards, if this is the root of sharded content.
 pub(crate) fn shard_list(spec: &PinSpec) -> Option<Cid> {
     spec.related_cid.filter(|_| spec.pin_type == PinType::Meta)
+}
+
+/// Like [`shard_list`], also for the list itself, whose CID ends the response to an upload.
+pub(crate) fn list_of_parts(spec: &PinSpec) -> Option<Cid> {
+    shard_list(spec).or((spec.pin_type == PinType::ClusterDag).then_some(spec.cid))
 }
 
 impl WorstPart {
@@ -63,17 +68,20 @@ impl WorstPart {
             PartState::Unread => return None,
             PartState::Pending | PartState::Failing => ReplicaClass::Pending,
             PartState::UnderReplicated => ReplicaClass::UnderReplicated,
-            PartState::Unavailable | PartState::NotPinned | PartState::Lost => {
+            PartState::Unavailable | PartState::NotPinned | PartState::Lost(_) => {
                 ReplicaClass::Unavailable
             }
         })
     }
 
-    /// Puts a fault into the errors of the root. Its status must stay that of Go IPFS Cluster.
+    /// Puts a fault into the errors of the root or of the list. Their status must stay that of Go IPFS Cluster.
     pub(crate) fn show_in(&self, root: &mut GlobalPinInfo) {
-        let of_part = |fault| format!("part {} {fault}", self.cid);
+        if self.cid == root.cid && self.state != PartState::Unread {
+            return;
+        }
+        let of_part = |fault: &str| format!("part {} {fault}", self.cid);
         let fault = match (self.state, &self.doubted) {
-            (PartState::Lost, _) => of_part("has lost all copies"),
+            (PartState::Lost(loss), _) => of_part(&format!("has {}", loss.text())),
             (PartState::NotPinned, _) => of_part("is not pinned"),
             (PartState::Unavailable, _) => of_part("is unavailable"),
             (PartState::UnderReplicated, _) => of_part("has too few copies"),
@@ -81,11 +89,11 @@ impl WorstPart {
             (PartState::Unread, _) => {
                 "the shards are unknown, because their list was not read in time".to_owned()
             }
-            (_, Some(name)) => format!("{name} {UNASSIGNED_DAMAGE}"),
+            (_, Some((name, doubt))) => format!("{name} {}", doubt.predicate()),
             (PartState::Pending, None) => of_part("has yet to get its copies"),
             (PartState::Replicated, None) => return,
         };
-        for peer in root.peer_map.values_mut() {
+        for peer in root.peer_map.values_mut().filter(|it| it.error.is_empty()) {
             peer.error = format!("{fault}; see `pin explain`");
         }
     }
@@ -101,7 +109,7 @@ impl Cluster {
     /// Returns the worst part of each of these shard lists, according to the status tables.
     pub(crate) async fn worst_parts(
         &self,
-        lists: Vec<Cid>,
+        lists: BTreeSet<Cid>,
     ) -> Result<BTreeMap<Cid, WorstPart>, ClusterError> {
         let deadline = Instant::now() + PAGE_TIMEOUT;
         let parts = stream::iter(lists).map(|list| async move {
@@ -152,39 +160,17 @@ impl Cluster {
     }
 
     /// Returns the state, and the name of a holder whose copy is in doubt.
-    fn part_state(&self, part: &Pin, view: &StatusView) -> (PartState, Option<String>) {
-        let mut info = self.0.tables.read(|tables| view.pin_status(part, tables));
-        view.discount_stores(part, &mut info);
-        let minimum = match part.spec.holders() {
-            Holders::Allocated { min, .. } => Some(min),
-            Holders::Everywhere | Holders::NoPeer => None,
-        };
-        let tally = Tally {
-            has_lost_holder: has_lost_holder(part),
-            was_lost: self.0.replicas.is_lost(part.seq),
-            ..Tally::of_statuses(minimum, info.peer_map.values().map(|peer| peer.status))
-        };
-        let has_failed =
-            |peer: &PinInfoShort| peer.status != TrackerStatus::Pinned && peer.attempt_count > 0;
+    fn part_state(&self, part: &Pin, view: &StatusView) -> (PartState, Option<(String, Doubt)>) {
+        let tally = self.tally(part, view);
+        let errors = || self.errors_of(&[part.seq]);
         let state = match tally.class() {
-            _ if tally.is_lost() => PartState::Lost,
+            _ if tally.is_lost() => PartState::Lost(Loss::of(&errors())),
             ReplicaClass::Unavailable => PartState::Unavailable,
             ReplicaClass::UnderReplicated => PartState::UnderReplicated,
-            ReplicaClass::Pending if info.peer_map.values().any(has_failed) => PartState::Failing,
-            ReplicaClass::Pending => PartState::Pending,
+            ReplicaClass::Pending if errors().is_empty() => PartState::Pending,
+            ReplicaClass::Pending => PartState::Failing,
             ReplicaClass::Replicated => PartState::Replicated,
         };
-        let doubted = info.peer_map.iter().find(|(_, peer)| peer.has_doubt());
-        let name = doubted.map(|(id, peer)| match peer.peername.as_str() {
-            "" => id.to_string(),
-            name => name.to_owned(),
-        });
-        (state, name)
+        (state, self.doubted_holder(part, view))
     }
-}
-
-/// Returns whether a peer of a pin was removed and not replaced yet.
-pub(crate) fn has_lost_holder(pin: &Pin) -> bool {
-    let allocations = u32::try_from(pin.allocations.len()).unwrap_or(u32::MAX);
-    matches!(pin.spec.holders(), Holders::Allocated { .. }) && allocations < pin.target_copies
 }

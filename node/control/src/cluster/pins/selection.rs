@@ -30,7 +30,7 @@ use ipfs_cluster_protocol::{
 use roaring::RoaringBitmap;
 
 use super::{
-    parts::{WorstPart, shard_list},
+    parts::{WorstPart, list_of_parts, shard_list},
     status::{PinSelection, StatusView, apply_filter},
 };
 use crate::{
@@ -88,7 +88,7 @@ impl ListPosition {
 }
 
 impl PinList {
-    /// Returns whether a sharded root has the wanted class. The replica index counts each root as replicated.
+    /// Returns whether a sharded root has the wanted class. The replica index has each root as replicated.
     fn selects_root(&self, worst: &WorstPart) -> bool {
         let wanted = self.conditions.replicas;
         wanted.is_none() || wanted == worst.class()
@@ -400,7 +400,7 @@ impl Cluster {
         let status_view = Arc::new(StatusView {
             shows_sharded: true,
             shows_last_error: list.conditions.failing,
-            ..self.status_view(list.local).await?
+            ..self.checked_status_view(list.local).await?
         });
         let replicas = &self.0.replicas;
         let view = status_view.clone();
@@ -421,7 +421,7 @@ impl Cluster {
             Some((
                 ListedPin { info, details },
                 has_tenant.then_some(pin.spec.cid),
-                shard_list(&pin.spec),
+                list_of_parts(&pin.spec),
             ))
         };
         let ListPage { mut items, next } = self
@@ -434,6 +434,10 @@ impl Cluster {
                 return true;
             };
             part.show_in(&mut root.info);
+            // The list of the shards has copies, and a class of its own.
+            if *shards == Some(root.info.cid) {
+                return true;
+            }
             if let Some(details) = &mut root.details {
                 details.class = part.class();
             }

@@ -19,9 +19,10 @@ use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use ipfs_cluster_protocol::{
     api::{
         status::{GlobalPinInfo, PinInfoShort, PinTypeFilter, StatusFilter, TrackerStatus},
+        tally::{CopyState, Holder},
         time::Time,
     },
-    id::{Cid, MemberNo, PeerId, PinSeq},
+    id::{Cid, MemberNo, PeerId, PinSeq, Rev},
     limits::LIST_PAGE_PINS_MAX,
     other_names::without_names,
     pin::{Holders, Pin, PinPhase, Tombstone},
@@ -36,10 +37,11 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::{Instant, sleep};
 
-use super::{pages, parts::shard_list, selection::PinList};
+use super::{pages, parts::list_of_parts, selection::PinList};
 use crate::{
+    causes::Doubt,
     cluster::{Cluster, ClusterError, ItemStream, rpc::call_error, tenants::SeenPin},
-    monitor::{Monitor, StoreFault},
+    monitor::StoreFault,
     status::{StatusTables, TablesView},
 };
 
@@ -50,7 +52,7 @@ const RECOVERED_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 impl Cluster {
     /// Returns the status of one CID on all peers, or only on this peer.
     pub async fn status(&self, cid: Cid, local: bool) -> Result<GlobalPinInfo, ClusterError> {
-        let status_view = self.status_view(local).await?;
+        let status_view = self.checked_status_view(local).await?;
         let (seen, tombstone) = match self.is_limited() {
             true => (self.seen_pin(cid).await?, None),
             false => {
@@ -77,7 +79,7 @@ impl Cluster {
                 .read(|tables| status_view.unpinned_status(cid, tombstone, tables, now)));
         };
         let mut info = self.seen_status(&seen, &status_view);
-        if let Some(list) = shard_list(&seen.pin.spec) {
+        if let Some(list) = list_of_parts(&seen.pin.spec) {
             self.worst_part(list).await?.show_in(&mut info);
         }
         Ok(info)
@@ -146,7 +148,18 @@ impl Cluster {
     pub(crate) async fn status_view(&self, local: bool) -> Result<StatusView, ClusterError> {
         let members = self.members().await?;
         let local = local.then_some(&self.0.local_peer);
-        Ok(StatusView::new(members, &self.0.monitor, local))
+        Ok(StatusView::new(members, self, local))
+    }
+
+    /// Like [`Self::status_view`], for the response to a client.
+    pub(crate) async fn checked_status_view(
+        &self,
+        local: bool,
+    ) -> Result<StatusView, ClusterError> {
+        if !local {
+            self.probe_disconnected().await;
+        }
+        self.status_view(local).await
     }
 }
 
@@ -176,8 +189,36 @@ pub(crate) struct PeerColumn {
     pub(crate) ping_expired: bool,
     /// Reason why the copies in its status table do not count.
     pub(crate) uncounted: Option<StoreFault>,
-    /// Whether the peer knows of a bad block, but not yet of all of its pins.
-    pub(crate) has_unassigned_damage: bool,
+    /// Whether the peer and its IPFS node respond.
+    pub(crate) is_live: bool,
+    /// Reason why its copies may not be what it has reported.
+    pub(crate) doubt: Option<Doubt>,
+}
+
+impl PeerColumn {
+    /// Returns the state of this peer as a holder of a pin.
+    pub(crate) fn holder(&self, pin: &Pin, tables: &TablesView<'_>) -> Holder {
+        let phase = match self.is_live {
+            true => tables.status(&self.peer, pin.seq, pin.rev).map(|it| it.0),
+            // It never reports on later changes of the pin, such as those of the repair.
+            false => tables.last_phase(&self.peer, pin.seq),
+        };
+        let copy = match phase {
+            Some(PinPhase::Pinned) => CopyState::Whole,
+            _ if tables.as_of(&self.peer) == Rev(0) => CopyState::Unknown,
+            _ => CopyState::Fetching,
+        };
+        let is_up = self.is_live;
+        Holder { is_up, copy }
+    }
+
+    /// Returns the name of the peer, or its ID if it has no name.
+    pub(crate) fn label(&self) -> String {
+        match self.name.as_str() {
+            "" => self.peer.to_string(),
+            name => name.to_owned(),
+        }
+    }
 }
 
 /// Status of one pin on one peer.
@@ -185,8 +226,13 @@ type PeerStatus<'a> = (TrackerStatus, Option<&'a AttemptInfo>);
 
 impl StatusView {
     /// Returns a view of all members, or only of `local`.
-    pub(crate) fn new(members: Vec<Member>, monitor: &Monitor, local: Option<&PeerId>) -> Self {
+    fn new(members: Vec<Member>, cluster: &Cluster, local: Option<&PeerId>) -> Self {
+        let monitor = &cluster.0.monitor;
         let silent = monitor.expired_pings();
+        let doubt = |peer: &PeerId| match monitor.report_of(peer).has_unassigned_damage {
+            true => Some(Doubt::UnassignedDamage),
+            false => (cluster.is_silent(peer) && !silent.contains(peer)).then_some(Doubt::Silent),
+        };
         let members = members
             .into_iter()
             .filter(|m| local.is_none_or(|local| *local == m.peer));
@@ -197,7 +243,8 @@ impl StatusView {
                 .and_then(|ping| ping.ipfs_id),
             ping_expired: silent.contains(&member.peer),
             uncounted: monitor.uncounted_store(&member.peer),
-            has_unassigned_damage: monitor.report_of(&member.peer).has_unassigned_damage,
+            is_live: monitor.is_live(&member),
+            doubt: doubt(&member.peer),
             name: member.name,
             peer: member.peer,
         });
@@ -302,16 +349,15 @@ impl StatusView {
     ) -> BTreeMap<PeerId, PinInfoShort> {
         let short = |column: &PeerColumn| {
             let (status, attempt) = show(column);
-            let error = match attempt {
-                _ if status == TrackerStatus::Pinned && column.has_unassigned_damage => {
-                    format!("the peer {}", crate::causes::UNASSIGNED_DAMAGE)
+            let error = match (column.doubt, attempt) {
+                (Some(doubt), _) if status == TrackerStatus::Pinned => {
+                    format!("the peer {}", doubt.predicate())
                 }
-                Some(attempt) if self.shows_error(status, attempt) => attempt.error.clone(),
-                Some(_) => String::new(),
-                None if status == TrackerStatus::ClusterError => {
+                (_, Some(attempt)) if self.shows_error(status, attempt) => attempt.error.clone(),
+                (_, None) if status == TrackerStatus::ClusterError => {
                     "no metrics from this peer; it may be down or disconnected".into()
                 }
-                None => String::new(),
+                _ => String::new(),
             };
             PinInfoShort {
                 peername: column.name.clone(),
@@ -390,7 +436,39 @@ impl Cluster {
                 .boxed();
         }
         let cluster = self.clone();
-        pages(move |from| cluster.clone().status_page(filter, local, from))
+        let pins = pages(move |from| cluster.clone().status_page(filter, local, from));
+        if filter.is_all() || !filter.contains(TrackerStatus::UnpinError) {
+            return pins;
+        }
+        let cluster = self.clone();
+        let removed = pages(move |from| cluster.clone().failed_unpins_page(filter, local, from));
+        pins.chain(removed).boxed()
+    }
+
+    /// Returns the status of removed pins that a peer fails to unpin.
+    async fn failed_unpins_page(
+        self,
+        filter: StatusFilter,
+        local: bool,
+        from: PinSeq,
+    ) -> Result<Page<GlobalPinInfo>, ClusterError> {
+        let (view, tables) = (self.status_view(local).await?, &self.0.tables);
+        let peers = view.peers.iter().map(|column| &column.peer);
+        let (phases, limit) = (PhaseSet::from([PinPhase::UnpinError]), LIST_PAGE_PINS_MAX);
+        let seqs = tables.read(|tables| tables.pins_in_phases(peers, &phases, from, limit));
+        let next = seqs.get(limit - 1).map(|last| last.next());
+        let stored = self.read_state(move |state| query::pins_or_tombstones(state, &seqs));
+        let (stored, now) = (stored.await?, wall_clock());
+        let items = stored.iter().filter_map(|stored| match stored {
+            StoredPin::Tombstone(pin) => {
+                let info =
+                    tables.read(|tables| view.unpinned_status(pin.cid, Some(pin), tables, now));
+                apply_filter(filter, info)
+            }
+            StoredPin::Live(_) => None,
+        });
+        let items = items.collect();
+        Ok(Page { items, next })
     }
 
     async fn status_page(
@@ -401,7 +479,7 @@ impl Cluster {
     ) -> Result<Page<GlobalPinInfo>, ClusterError> {
         let status_view = StatusView {
             shows_sharded: true,
-            ..self.status_view(local).await?
+            ..self.checked_status_view(local).await?
         };
         let tables = self.0.tables.clone();
         let read = self.read_state(move |state| {
@@ -416,7 +494,7 @@ impl Cluster {
             pins.map(|pin| status_view.pin_status(pin, tables))
                 .collect()
         });
-        let lists = pins.items.iter().map(|pin| shard_list(&pin.spec));
+        let lists = pins.items.iter().map(|pin| list_of_parts(&pin.spec));
         let shown = infos.into_iter().zip(lists);
         let shown = Vec::from_iter(
             shown.filter_map(|(info, list)| Some((apply_filter(filter, info)?, list))),

@@ -105,6 +105,8 @@ pub(super) struct BlockCount {
     pub(super) stuck: RoaringBitmap,
     /// Number of replicated pins with fewer live replicas than at their placement.
     pub(super) lacking: u64,
+    /// Number of the pins that no peer stores. The bitmaps have them as replicated, and the numbers leave them out.
+    pub(super) sharded_roots: u64,
     pub(super) members: Vec<MemberPins>,
     /// Pinned and requeued pins of each member since its start.
     pub(super) held: BTreeMap<(MemberNo, Option<Boot>), RoaringBitmap>,
@@ -142,6 +144,7 @@ impl BlockCount {
     pub(super) fn classes(&self) -> PinClasses {
         let [replicated, pending, under_replicated, unavailable] =
             self.classes.each_ref().map(RoaringBitmap::len);
+        let replicated = replicated.saturating_sub(self.sharded_roots);
         PinClasses {
             total: replicated + pending + under_replicated + unavailable,
             replicated,
@@ -229,6 +232,7 @@ pub(super) fn classify(
         lost,
         unrecorded: unrecorded - &history.had_copy,
         lacking: 0,
+        sharded_roots: by_minimum.get(&0).map_or(0, RoaringBitmap::len),
         members: of_members,
         held: BTreeMap::new(),
     }

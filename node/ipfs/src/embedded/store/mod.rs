@@ -395,7 +395,7 @@ pub enum StoreError {
     },
     /// The disk is full.
     #[error(
-        "the disk of the IPFS store is full ({}: {text}); free some space, because this peer accepts no new pins; {}", path.display(), crate::FREE_TRASH
+        "{} ({}: {text}); free some space, because this peer accepts no new pins; {}", ipfs_cluster_protocol::api::failure::STORE_DISK_FULL, path.display(), crate::FREE_TRASH
     )]
     DiskFull {
         /// File that was being written.

@@ -7,6 +7,7 @@ use ipfs_cluster_protocol::{
         explain::{PinCause, ReplicaStatus},
         failure::PinFailure,
         overview::ReplicaClass,
+        steps::{Unplaced, make_room},
         tally::{CopyState, Holder, Tally},
     },
     id::Cid,
@@ -17,7 +18,7 @@ use ipfs_cluster_protocol::{
 };
 
 use crate::{
-    causes::{self, Finding, NAMED_PEERS_MAX, Step, list},
+    causes::{self, Doubt, Finding, Loss, NAMED_PEERS_MAX, Step, list},
     cluster::health::problems::clock_time,
     monitor::Storage,
 };
@@ -40,6 +41,8 @@ pub(super) struct Facts {
     pub(super) has_leader: bool,
     /// Whether the pin had lost all copies at the last count.
     pub(super) was_lost: bool,
+    /// Name of a holder whose copy is in doubt.
+    pub(super) doubted: Option<(String, Doubt)>,
     /// Whether the pin is a part of sharded content.
     pub(super) is_sharded: bool,
     /// Next step if the configuration of other peers leaves no space for the pin.
@@ -52,8 +55,8 @@ pub(super) struct Facts {
     pub(super) has_lost_holder: bool,
     /// Number of copies that the repair restores.
     pub(super) target_copies: u32,
-    /// Owner whose replication factors `pin set` of this CID does not change.
-    pub(super) owner_of_factors: Option<&'static str>,
+    /// Kind of the pin, if `pin set` of this CID does not change its factors.
+    pub(super) foreign_factors: Option<Unplaced>,
     pub(super) repair: RepairFacts,
     /// Size limit of the pin in bytes.
     pub(super) max_size: Option<u64>,
@@ -69,8 +72,6 @@ pub(super) struct HolderFacts {
     pub(super) is_draining: bool,
     /// Whether the last known status is a complete replica.
     pub(super) has_replica: bool,
-    /// Whether any copy of the peer may contain damage that it has found.
-    pub(super) has_unassigned_damage: bool,
     /// Whether the status table of the peer is known.
     pub(super) is_known: bool,
     /// Start of the status.
@@ -156,28 +157,25 @@ impl Facts {
     }
 
     fn lost(&self) -> Option<Texts> {
-        let step = |holder: &HolderFacts| causes::step_for_failure(&holder.failure(), &holder.name);
-        let failing = self
-            .holders
-            .iter()
-            .find_map(|holder| Some((holder, step(holder)?)));
-        let message = match &failing {
-            Some((holder, _)) if causes::is_of_disk(&holder.failure()) => {
-                format!(
-                    "no peer confirms a copy, and {} fails: {}",
-                    holder.name, holder.error
-                )
-            }
-            _ => "all copies are lost: the cluster had the content, and no peer has it now"
-                .to_owned(),
-        };
-        let hint = failing.map_or_else(
-            || causes::restore_content(self.is_sharded),
-            |(_, step)| step,
-        );
-        self.tally()
-            .is_lost()
-            .then_some((PinCause::Lost, message, hint))
+        if !self.tally().is_lost() {
+            return None;
+        }
+        let failures = Vec::from_iter(self.holders.iter().map(HolderFacts::failure));
+        let mut failing = self.holders.iter().zip(&failures);
+        let is_unconfirmed = |(_, it): &(_, &PinFailure)| Loss::of([*it]) == Loss::Unconfirmed;
+        if let Some((holder, _)) = failing.clone().find(is_unconfirmed) {
+            let (name, error) = (&holder.name, &holder.error);
+            let message = format!("no peer confirms a copy, and {name} fails: {error}");
+            return Some((
+                PinCause::DiskFull,
+                message,
+                causes::check_disks(name).into(),
+            ));
+        }
+        let step = failing.find_map(|(holder, it)| causes::step_for_failure(it, &holder.name));
+        let step = step.unwrap_or_else(|| causes::restore_content(self.is_sharded));
+        let message = "all copies are lost: the cluster had the content, and no peer has it now";
+        Some((PinCause::Lost, message.to_owned(), step))
     }
 
     /// Returns whether no peer may have a replica, and a peer that responds failed to fetch the
@@ -224,15 +222,12 @@ impl Facts {
 
     /// Returns the step with which the repair needs only this number of peers.
     fn accept_fewer(&self, peers: u32) -> Step {
-        let factor = match peers < self.tally().minimum() {
-            true => "minimum and the maximum factor",
-            false => "maximum factor",
-        };
-        let (step, cid) = (causes::make_room(factor), self.cid);
-        Step::write(match self.owner_of_factors {
-            _ if peers == 0 => "add a peer, or end the drain with `peers uncordon`".to_owned(),
-            Some(owner) => format!("{step} of its {owner}"),
-            None => format!("{step}: ipfs-cluster-ctl pin set --replication-max {peers} {cid}"),
+        Step::write(match peers {
+            0 => "add a peer, or end the drain with `peers uncordon`".to_owned(),
+            _ => make_room(
+                self.foreign_factors
+                    .unwrap_or(Unplaced::Own(self.cid, peers)),
+            ),
         })
     }
 
@@ -257,12 +252,12 @@ impl Facts {
         );
         let able = peers.clone().filter(|(_, why)| why.is_none()).count();
         let able = u32::try_from(able).unwrap_or(u32::MAX);
-        let (subject, needed, make_room) = match is_replicated {
+        let (subject, needed, step) = match is_replicated {
             true => ("repair", self.target_copies, self.accept_fewer(able)),
             false => (
                 "pin",
                 tally.minimum(),
-                causes::make_room("minimum factor").into(),
+                make_room(Unplaced::BelowMinimum).into(),
             ),
         };
         if able >= needed {
@@ -283,7 +278,7 @@ impl Facts {
         let down = obstacles.iter().filter(|(_, why)| *why == Obstacle::Down);
         let down: Vec<&str> = down.map(|(name, _)| *name).collect();
         let hint = match down.as_slice() {
-            [] => self.limit_hint.clone().map_or(make_room, Step::from),
+            [] => self.limit_hint.clone().map_or(step, Step::from),
             down => format!("start {}", list(down, "or")).into(),
         };
         Some((PinCause::NoTarget, message, hint))
@@ -417,6 +412,10 @@ impl Facts {
 /// Describes the attempts of peers that have received no block.
 fn no_block(failed: &[&HolderFacts], provide: Step) -> Texts {
     let names = names(failed);
+    if let Some(holder) = failed.iter().find(|it| it.failure().is_of_disk()) {
+        let message = format!("{} fails: {}", holder.name, holder.error);
+        return (PinCause::DiskFull, message, provide);
+    }
     let others = failed
         .iter()
         .filter(|holder| !matches!(holder.failure(), PinFailure::Stalled { .. }));
@@ -440,11 +439,11 @@ fn no_block(failed: &[&HolderFacts], provide: Step) -> Texts {
 /// Returns the first cause that applies, with a step that works in the state of the cluster.
 pub(super) fn explain(facts: &Facts) -> Explained {
     let (cause, mut message, mut step) = first_cause(facts);
-    let mut holders = facts.holders.iter();
-    if let Some(holder) = holders.find(|it| it.has_replica && it.has_unassigned_damage) {
-        message = causes::with_doubt(&message, &holder.name);
+    if let Some((name, doubt)) = &facts.doubted {
+        let (doubted, check) = doubt.add_to(&message, name);
+        message = doubted;
         if cause == PinCause::Replicated {
-            step = causes::CHECK_COPIES.into();
+            step = check.into();
         }
     }
     let hint = match facts.quorum_lost() {

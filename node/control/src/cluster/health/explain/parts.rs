@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
 };
 
 use crate::{
-    causes::{CHECK_COPIES, UNASSIGNED_DAMAGE, restore_content, with_doubt},
+    causes::restore_content,
     cluster::{
         Cluster, ClusterError,
         pins::parts::{PartState, shard_list},
@@ -54,13 +54,13 @@ impl Cluster {
                 part => with_part(root, part),
             },
         };
-        if let Some(name) = worst
-            .doubted
-            .filter(|_| !explained.message.contains(UNASSIGNED_DAMAGE))
+        if let Some((name, doubt)) = worst.doubted
+            && !explained.message.contains(doubt.predicate())
         {
-            explained.message = with_doubt(&explained.message, &name);
+            let (message, step) = doubt.add_to(&explained.message, &name);
+            explained.message = message;
             if explained.cause == PinCause::Replicated {
-                CHECK_COPIES.clone_into(&mut explained.hint);
+                explained.hint = step;
             }
         }
         Ok(explained)

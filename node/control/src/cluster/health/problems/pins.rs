@@ -7,7 +7,7 @@ use ipfs_cluster_protocol::{
 
 use super::{Detector, MemberSituation, pin_count};
 use crate::{
-    causes::{self, CONNECT_PROVIDER, Finding, NAMED_PEERS_MAX, REPAIR_BLOCKS},
+    causes::{self, CONNECT_PROVIDER, Finding, Loss, NAMED_PEERS_MAX, REPAIR_BLOCKS},
     monitor::StoreFault,
     status::replicas::ReplicaCounts,
 };
@@ -23,14 +23,17 @@ impl Detector<'_> {
         };
         let lost = counts.classes.lost;
         if lost > 0 {
-            let error = situation.lost_error.as_ref();
-            let state = match error.is_some_and(causes::is_of_disk) {
-                true => "no confirmed copy",
-                false => "lost all copies",
-            };
+            let errors = &situation.lost_errors;
+            // The weaker statement is true of all of them.
+            let state = Loss::of(errors.iter().flatten()).text();
             let mut cause = lost_pins(lost, state, &situation.lost_pins, situation.has_lost_shard);
-            let step = error.and_then(|e| causes::step_for_failure(e, "the failing peers"));
-            if let Some((step, error)) = step.zip(error) {
+            let mut steps = errors.iter().map(|errors| {
+                let mut errors = errors.iter();
+                errors.find_map(|e| Some((causes::step_for_failure(e, "the failing peers")?, e)))
+            });
+            if let Some((step, error)) = steps.next().flatten()
+                && steps.all(|other| other.is_some_and(|(other, _)| other == step))
+            {
                 cause = Finding::new(format!("{}; last error: {error}", cause.message), step);
             }
             self.add_general(ProblemCode::PinsLost, Severity::Critical, cause);

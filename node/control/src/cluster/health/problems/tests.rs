@@ -258,7 +258,7 @@ fn lost_pins_are_critical_and_named() {
 fn full_disk_is_the_cause_of_an_unconfirmed_copy() {
     let found = problems(|s| {
         add_problem(ProblemCode::PinsLost, s);
-        s.lost_error = Some(PinFailure::parse("write: No space left on device"));
+        s.lost_errors = vec![vec![PinFailure::parse("write: No space left on device")]];
     });
     assert!(
         found[0].starts_with("critical pins_lost: 1 pin has no confirmed copy"),
@@ -433,7 +433,7 @@ fn no_problem_offers_write_without_quorum() {
                 !hint.is_empty() && !causes::names_write(&hint),
                 "{code}: {hint}"
             );
-            assert!(!hint.contains(&causes::make_room("")), "{hint}");
+            assert!(!hint.contains("add a peer, free space"), "{hint}");
         }
     }
 }

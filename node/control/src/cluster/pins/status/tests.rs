@@ -148,7 +148,8 @@ impl World {
             ipfs_id: None,
             ping_expired: *silent,
             uncounted: None,
-            has_unassigned_damage: false,
+            is_live: !silent,
+            doubt: None,
         });
         let peers = shown.filter(|shown| !local || shown.peer == peer(1));
         StatusView {

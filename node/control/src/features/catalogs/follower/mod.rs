@@ -261,7 +261,10 @@ async fn open_node(
             ..KuboTimeouts::default()
         };
         let kubo = Kubo::new(addr.clone(), env, timeouts);
-        let kubo = kubo.with_request_file(&config.dir, env).await;
+        let kubo = kubo
+            .with_request_file(&config.dir, env)
+            .await
+            .map_err(FollowError::failed)?;
         return Ok((
             Arc::new(kubo.clone().with_denylist(denylist)),
             Node::Kubo(kubo),

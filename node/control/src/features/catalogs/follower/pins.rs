@@ -242,6 +242,10 @@ impl<'a> Pins<'a> {
                 && !restorable.contains_key(*rank)
         };
         let missing = Vec::from_iter(owned.keys().filter(is_missing).copied());
+        let mut doubtful = self.inventory.doubtful(self.shared).into_iter();
+        if doubtful.any(|rank| owned.contains_key(&rank)) {
+            self.guards_due_at = Instant::now();
+        }
         self.release(missing, false).await
     }
 
@@ -285,10 +289,7 @@ impl<'a> Pins<'a> {
     /// Queues the missing pins of a new plan.
     async fn apply_plan(&mut self, adopts: bool) -> Result<(), FollowError> {
         (self.first_attempts, self.retries, self.adoption_waits) = Default::default();
-        for (rank, cid) in self.inventory.guarded(self.shared) {
-            self.unfinished
-                .extend(self.shared.ipfs.check_guard(cid).is_err().then_some(rank));
-        }
+        self.unfinished.extend(self.inventory.doubtful(self.shared));
         let restorable = self.inventory.restorable(self.shared);
         let (Some(plan), owned) = (&mut self.plan, &mut self.inventory.owned) else {
             return Ok(());
@@ -652,10 +653,7 @@ impl<'a> Pins<'a> {
                 .pinned_bytes
                 .saturating_sub(plan.overlap.of(&Overlap::default(), is_pinned).bytes());
         }
-        counts.kept = match self.plan {
-            Some(_) => self.kept.len(),
-            None => self.inventory.owned.len(),
-        } as u64;
+        counts.kept = self.whole_kept_pins() as u64;
         let kept = self
             .kept
             .iter()

@@ -231,6 +231,17 @@ impl Inventory {
             .collect()
     }
 
+    /// Returns those of them that count as no copy, because they lack their pin or their guard.
+    pub(super) fn doubtful(&self, shared: &Shared) -> BTreeSet<Rank> {
+        let is_doubtful = |(rank, cid): &(Rank, Cid)| {
+            let found = self.present.get(rank).copied();
+            shared.guarded_mode(*cid).is_some()
+                && !shared.ipfs.is_copy(*cid, found, PinMode::Direct)
+        };
+        let guarded = self.guarded(shared).into_iter();
+        guarded.filter(is_doubtful).map(|(rank, _)| rank).collect()
+    }
+
     /// Returns the slot of an entry, or the reason why it can get none.
     fn candidate(&self, shared: &Shared, entry: &CatalogEntry) -> Result<Slot, PinState> {
         let (cid, denylist) = (entry.cid.to_bytes(), shared.ipfs.denylist());
@@ -332,6 +343,11 @@ impl Inventory {
             Some(version) => Some(self.select(shared, version).await?.ok_or_else(changed)?),
             None => None,
         };
+        let doubtful = self.doubtful(shared);
+        let checked = |rank: &Rank, state| match doubtful.contains(rank) {
+            true => PinState::Unguarded,
+            false => state,
+        };
         // An export copies these pins, or reports them as incomplete.
         for (rank, mode) in self.restorable(shared) {
             if self.owned.contains_key(&rank) {
@@ -345,14 +361,11 @@ impl Inventory {
                     let state = match plan.position(&rank).map(|at| plan.slots[at]) {
                         Some(slot) if slot.page != page => continue,
                         Some(slot) if slot.progress == Progress::Pinned => {
-                            match shared.ipfs.check_guard(entry.cid) {
-                                Ok(()) => PinState::Pinned,
-                                Err(_) => PinState::Unguarded,
-                            }
+                            checked(&rank, PinState::Pinned)
                         }
                         Some(_) if self.has(&rank, entry.mode) => PinState::Unguarded,
                         Some(_) => PinState::Queued,
-                        None if self.has(&rank, entry.mode) => PinState::Surplus,
+                        None if self.has(&rank, entry.mode) => checked(&rank, PinState::Surplus),
                         None => self
                             .candidate(shared, &entry)
                             .err()
@@ -366,9 +379,11 @@ impl Inventory {
         seen.iter().for_each(|rank| _ = self.present.remove(rank));
         let scan = shared.store.scan(OWNED, |key, value| {
             let entry = store::decode::<OwnedPin>(value)?.entry;
-            match Rank::try_from(key).is_ok_and(|rank| self.has(&rank, entry.mode)) {
-                true => each(entry, PinState::Kept),
-                false => Ok(()),
+            match Rank::try_from(key) {
+                Ok(rank) if self.has(&rank, entry.mode) => {
+                    each(entry, checked(&rank, PinState::Kept))
+                }
+                _ => Ok(()),
             }
         });
         scan.await

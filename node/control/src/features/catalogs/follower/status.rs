@@ -109,7 +109,7 @@ pub enum PinState {
     NoSize,
     /// A denylist of the follower refuses the pin.
     Denied,
-    /// The pin is selected, and Kubo has fetched it, but has refused its guard or lost it to a late request.
+    /// Kubo has had the pin, but has refused its guard or lost it to a late request.
     #[doc(hidden)]
     Unguarded,
 }

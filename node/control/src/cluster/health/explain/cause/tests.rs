@@ -11,7 +11,6 @@ fn holder(n: u8, status: ReplicaStatus) -> HolderFacts {
         name: format!("peer{n}"),
         status,
         has_replica: status == Pinned,
-        has_unassigned_damage: false,
         is_known: true,
         is_draining: false,
         since: Some(Timestamp(NOW.0 - 252_000)),
@@ -34,13 +33,14 @@ fn facts(statuses: [ReplicaStatus; 2]) -> Facts {
         voters: (1..=3).map(|n| (format!("peer{n}"), true)).collect(),
         has_leader: true,
         was_lost: false,
+        doubted: None,
         is_sharded: false,
         limit_hint: None,
         holders: vec![holder(1, statuses[0]), holder(2, statuses[1])],
         candidates: vec![("peer3".to_owned(), None)],
         has_lost_holder: false,
         target_copies: 2,
-        owner_of_factors: None,
+        foreign_factors: None,
         repair: RepairFacts::Active,
         max_size: None,
         unmet_rule: None,
@@ -129,9 +129,9 @@ fn missing_targets_are_listed_with_their_obstacles() {
 fn stuck_drain_of_a_shard_names_its_root() {
     let mut facts = facts([Pinned, Pinned]);
     facts.candidates.clear();
-    (facts.holders[1].is_draining, facts.owner_of_factors) = (true, Some("root"));
-    let end = "only 1 can store it: peer2 is draining (add a peer, free space, or lower the minimum and the maximum \
-               factor of its root)";
+    (facts.holders[1].is_draining, facts.foreign_factors) = (true, Some(Unplaced::Shard));
+    let end = "only 1 can store it: peer2 is draining (add a peer, free space, or lower the maximum \
+               factor of its root with `pin set --replication-max N`)";
     assert!(text(&facts).ends_with(end), "{}", text(&facts));
 }
 
@@ -301,6 +301,15 @@ fn lost_pin_is_unavailable_until_copy_returns() {
     assert!(text(&facts).starts_with("unavailable lost: all copies are lost"));
     facts.holders[0] = holder(1, Pinned);
     assert!(text(&facts).starts_with("pending queued: "));
+}
+
+#[test]
+fn pin_that_a_full_disk_cannot_confirm_is_not_called_lost() {
+    let mut facts = facts([Waiting, Waiting]);
+    facts.was_lost = true;
+    facts.holders[1].error = "no space left on device".to_owned();
+    let start = "unavailable disk_full: no peer confirms a copy, and peer2 fails";
+    assert!(text(&facts).starts_with(start), "{}", text(&facts));
 }
 
 #[test]
