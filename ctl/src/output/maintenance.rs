@@ -386,7 +386,7 @@ If you stop it now, the cluster keeps its quorum (2 of 3 voters).
         let expected = "\
 peer2 has 802,930 pins, about 1.9 TB to move; the other peers have 5.9 TB free. At 100 pins/s this takes about 2h14m.
 3 of 10,000 examined pins cannot move: they need 3 peers and 2 remain.
-next: add a peer, free space, or lower the maximum factor with `pin set --replication-max N` (for shards on their root, for a tenant with `tenant set` and a new `pin add` of the tenant)
+next: add a peer, free space, or lower the factors with `pin set --replication-max N` (for shards on their root, for a tenant with `tenant set` and a new `pin add` of the tenant)
 ";
         assert_eq!(preview.text(), expected);
     }

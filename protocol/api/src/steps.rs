@@ -24,14 +24,14 @@ pub fn make_room(pins: Unplaced) -> String {
     let set = "pin set --replication-max";
     let of_tenant = "with `tenant set` and a new `pin add` of the tenant";
     let factor = match pins {
-        Unplaced::Any => format!(
-            "maximum factor with `{set} N` (for shards on their root, for a tenant {of_tenant})"
-        ),
+        Unplaced::Any => {
+            format!("factors with `{set} N` (for shards on their root, for a tenant {of_tenant})")
+        }
         Unplaced::BelowMinimum => "minimum factor".to_owned(),
         Unplaced::Own(cid, peers) => {
-            format!("maximum factor: ipfs-cluster-ctl {set} {peers} {cid}")
+            format!("factors: ipfs-cluster-ctl {set} {peers} {cid}")
         }
-        Unplaced::Shard => format!("maximum factor of its root with `{set} N`"),
+        Unplaced::Shard => format!("factors of its root with `{set} N`"),
         Unplaced::OfTenant => format!("factors of its tenant {of_tenant}"),
     };
     format!("add a peer, free space, or lower the {factor}")

@@ -8,7 +8,7 @@
 //! response, the client reports a pin of this CID only with a guard. Kubo can neither cancel a request in advance nor give it
 //! a deadline, so that lasts until the operator confirms the end of the proxy with [`STOPPED_NAME`]. The guard of a wanted CID
 //! ends only while Kubo has its pin. A request that the file cannot take is not sent. If Kubo refuses a guard, queries still
-//! show the pin, so that it can be removed, and [`crate::IpfsNode::check_guard`] fails.
+//! show the pin, so that it can be removed, and [`IpfsNode::check_guard`] fails.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ use ipfs_cluster_protocol::{
     api::failure::UNRECORDED,
     content::{
         Block, DAG_PB,
-        hash::{IDENTITY, build_cid},
+        hash::{IDENTITY, build_cid, inline_data},
     },
     id::Cid,
     pin::PinMode,
@@ -43,7 +43,7 @@ use super::{
     collection::directory_of,
     rpc::{Command, is_answered},
 };
-use crate::IpfsError;
+use crate::{IpfsError, IpfsNode};
 
 /// Name of the file of the requests.
 #[doc(hidden)]
@@ -56,6 +56,12 @@ const UNWANTED_REPORT_DELAY: Duration = Duration::from_secs(3600);
 const CIDS_MAX: usize = 8192;
 /// Maximum number of ended guards of a CID whose removal is repeated.
 const ENDED_GUARDS_MAX: usize = 4;
+
+fn end_guards() -> String {
+    format!(
+        "stop each proxy before Kubo, create the file {STOPPED_NAME} beside {FILE_NAME}, and start the proxies again"
+    )
+}
 
 /// Requests that can remove a pin.
 pub(super) struct LateRequests {
@@ -82,6 +88,8 @@ struct State {
     /// Number of running requests of each CID.
     running: BTreeMap<Cid, usize>,
     unanswered: BTreeMap<Cid, Unanswered>,
+    /// Whether Kubo has yet to respond after such a request.
+    is_silent: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -131,6 +139,14 @@ impl State {
             guards,
             refusal: None,
         };
+        if self.unanswered.len() == CIDS_MAX / 2 && !self.unanswered.contains_key(&cid) {
+            let (limit, hint) = (CIDS_MAX, end_guards());
+            tracing::warn!(
+                limit,
+                hint,
+                "requests without response have reached half of their limit"
+            );
+        }
         let request = self.unanswered.entry(cid).or_insert(new);
         (request.may_arrive, request.unreported_since) = (true, Some(Instant::now()));
     }
@@ -141,8 +157,8 @@ impl State {
             open + self.running.len() >= CIDS_MAX || self.unanswered.len() >= 2 * CIDS_MAX;
         if is_full && !self.unanswered.contains_key(&cid) {
             return Err(IpfsError::Rejected(format!(
-                "Kubo has left the requests for {CIDS_MAX} pins without a response; stop each proxy before it, \
-                 create the file {STOPPED_NAME} beside {FILE_NAME}, and start the proxies again"
+                "Kubo has left the requests for {CIDS_MAX} pins without a response; {}",
+                end_guards()
             )));
         }
         *self.running.entry(cid).or_default() += 1;
@@ -191,6 +207,7 @@ impl Drop for Running<'_> {
         }
         if self.may_arrive {
             state.add_unanswered(self.cid, Guards::default());
+            state.is_silent = true;
         }
     }
 }
@@ -281,6 +298,13 @@ impl Kubo {
         let Some(requests) = &self.late else {
             return request.await;
         };
+        // Otherwise an outage would add the CID of each attempt.
+        if requests.state.lock().is_silent {
+            if let Err(error @ IpfsError::Unreachable(_)) = self.version().await {
+                return Err(error);
+            }
+            requests.state.lock().is_silent = false;
+        }
         requests.check_stopped().await;
         requests.state.lock().begin(cid)?;
         let mut running = Running {
@@ -358,14 +382,20 @@ impl Kubo {
         self.stored_pin_mode(cid).await
     }
 
+    /// Returns whether Kubo has a form of a guard. A node that refuses inline CIDs lacks that form.
+    async fn has_form(&self, form: Cid) -> Result<bool, IpfsError> {
+        match self.pin_name(form, PinMode::Recursive, false).await {
+            Err(IpfsError::Rejected(_)) if inline_data(&form).is_some() => Ok(false),
+            stored => Ok(stored?.is_some()),
+        }
+    }
+
     /// Makes sure that Kubo has one form of a guard. Returns its first error if it refuses all of them.
     async fn add_guard(&self, cid: Cid, guard: Guard) -> Result<Option<String>, IpfsError> {
         let (forms, mut refusal) = (guard.forms(cid), None);
-        for (n, form) in forms.iter().enumerate() {
-            match self.pin_name(form.cid, PinMode::Recursive, false).await {
-                Ok(Some(_)) => return Ok(None),
-                Err(IpfsError::Rejected(_)) if n > 0 => {}
-                stored => drop(stored?),
+        for form in &forms {
+            if self.has_form(form.cid).await? {
+                return Ok(None);
             }
         }
         for form in &forms {
@@ -377,7 +407,7 @@ impl Kubo {
         Ok(refusal)
     }
 
-    /// Implements [`crate::IpfsNode::check_guard`].
+    /// Implements [`IpfsNode::check_guard`].
     pub(super) fn guard_refusal(&self, cid: Cid) -> Option<IpfsError> {
         let request = self.late.as_ref()?.unanswered(cid);
         let refusal = request.filter(|it| it.may_arrive)?.refusal?;
@@ -395,7 +425,7 @@ impl Kubo {
         }
     }
 
-    /// Implements [`crate::IpfsNode::update_guard`].
+    /// Implements [`IpfsNode::update_guard`].
     pub(super) async fn follow_guard(
         &self,
         cid: Cid,
@@ -446,6 +476,7 @@ impl Kubo {
                 .post_json::<de::IgnoredAny>(command, self.timeouts.request);
             match removal.await {
                 Ok(_) | Err(IpfsError::NotPinned) => {}
+                Err(IpfsError::Rejected(_)) if self.has_form(form.cid).await == Ok(false) => {}
                 Err(error) => {
                     tracing::debug!(%cid, %error, "failed to remove guard of pin");
                     return false;

@@ -187,6 +187,22 @@ async fn guard_against_late_request_ends_with_the_proxy_and_a_pin() {
 }
 
 #[tokio::test]
+async fn outage_records_only_its_first_request() {
+    let (server, dir) = (
+        ScriptedServer::new(|_| plain(502, "")),
+        tempfile::tempdir().unwrap(),
+    );
+    let node = kubo(&server)
+        .with_request_file(dir.path(), &real::env())
+        .await
+        .unwrap();
+    for root in [ROOT, OTHER] {
+        assert!(node.unpin(cid(root)).await.is_err());
+    }
+    assert_eq!(node.guarded_cids(), [cid(ROOT)]);
+}
+
+#[tokio::test]
 async fn request_without_record_is_not_sent() {
     let server = ScriptedServer::new(|_| panic!("request has arrived"));
     let dir = tempfile::tempdir().unwrap();

@@ -33,7 +33,7 @@ function verdict({ pins: n, quorum, voters, voters_up: up, repair, problems }) {
     `Only ${up} of ${voters} voting peers respond. Start the others: ${Math.floor(voters / 2) + 1} are needed for uploads, changes and repair.`];
   }
   if (!n || (isCounting && !n.unavailable)) return ['warn', 'The pins are being counted.', 'It is not known yet whether your content is safe, because a peer has just started or does not respond.'];
-  if (!n.total) return ['', 'Nothing is pinned yet.', may('pin') ? 'The cluster is ready for its first content.' : 'Your token can only read.'];
+  if (!n.total && !problems.some((p) => p.code === 'shards_missing')) return ['', 'Nothing is pinned yet.', may('pin') ? 'The cluster is ready for its first content.' : 'Your token can only read.'];
   if (n.unavailable) {
     return ['bad', `${count(n.unavailable, 'pin')} cannot be read now.`,
       `They were not deleted: the peers that store them are down. The other ${number(n.total - n.unavailable)} can be read.`];
@@ -49,7 +49,7 @@ function verdict({ pins: n, quorum, voters, voters_up: up, repair, problems }) {
   if (problems.some((p) => p.code === 'verification_overdue')) {
     return ['warn', 'It is not known whether all copies are whole.', 'All pins have their copies, but a peer has not hashed them in time.'];
   }
-  if (!n.replicated) return ['', 'Your content is being fetched.', `${count(n.pending, 'pin')} will be safe as soon as the peers have copied the content.`];
+  if (!n.replicated && n.pending) return ['', 'Your content is being fetched.', `${count(n.pending, 'pin')} will be safe as soon as the peers have copied the content.`];
   if (problems.some((p) => p.severity === 'critical' || p.code === 'shards_missing')) return ['warn', 'A problem may affect your content.', 'Follow its next step below.'];
   return ['good', 'Your content is safe.',
     `${count(n.replicated, 'pin has all its', 'pins have all their')} copies${n.pending ? `, ${count(n.pending, 'is', 'are')} being fetched` : ''}.`];

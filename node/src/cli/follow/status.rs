@@ -47,7 +47,7 @@ async fn write_list(
         let (state, error) =
             match failure.filter(|_| matches!(state, PinState::Queued | PinState::Unguarded)) {
                 Some(pin) => ("failed".to_owned(), pin.error.as_str()),
-                None if state == PinState::Unguarded => (
+                None if matches!(state, PinState::Unguarded | PinState::KeptUnguarded) => (
                     state.to_string(),
                     "it lacks its pin or its guard; a running follower tries to restore it",
                 ),

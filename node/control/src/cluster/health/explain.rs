@@ -20,7 +20,7 @@ use ipfs_cluster_protocol::{
         },
         pin::Pin as ApiPin,
         steps::Unplaced,
-        tally::CopyState,
+        tally::{CopyState, Holder},
         time::Time,
     },
     id::{Cid, PeerId, Rev},
@@ -266,19 +266,22 @@ impl Cluster {
         let ping = monitor.last_ping(peer);
         let is_up = monitor.availability(member) != Availability::Down;
         let reachability = ping.as_ref().and_then(|ping| ping.reachability);
-        let fault = monitor.uncounted_store(peer).filter(|_| is_up);
+        let fault = column.uncounted.as_ref().filter(|_| is_up);
         let ipfs_error = fault.map(|fault| {
             ping.and_then(|ping| ping.ipfs_error)
                 .unwrap_or_else(|| fault.describe())
         });
-        let (status, since) = match (is_up, &ipfs_error) {
-            (false, _) => (ReplicaStatus::Down, member.down_since),
-            (true, Some(_)) => (ReplicaStatus::IpfsUnreachable, None),
-            (true, None) => progress.status(now),
+        let Holder {
+            is_up: is_live,
+            copy,
+        } = self.0.tables.read(|tables| column.holder(pin, tables));
+        let (status, since) = match (is_live, &ipfs_error) {
+            (true, _) => progress.status(now),
+            (false, Some(_)) => (ReplicaStatus::IpfsUnreachable, None),
+            (false, None) => (ReplicaStatus::Down, member.down_since),
         };
         let blocks = progress.response.as_ref().map(|known| known.blocks);
         let error = ipfs_error.or(progress.error);
-        let copy = self.0.tables.read(|tables| column.holder(pin, tables)).copy;
         let facts = HolderFacts {
             name: label(member),
             status,

@@ -56,6 +56,8 @@ const OBSERVE_INTERVAL: Duration = Duration::from_secs(3);
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
 /// Timeout of the requests to the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time without data from a member after which a request for a status asks it.
+const QUIET_TIME: Duration = Duration::from_secs(2);
 /// Time without a confirmed leader after which the quorum is lost. An election takes less time.
 const QUORUM_LOST_AFTER: Duration = Duration::from_secs(5);
 /// Time that the members have for their first ping after the start of this peer.
@@ -324,9 +326,15 @@ impl Cluster {
         }
     }
 
-    /// Asks the members without a connection, so that the status does not show the copies of a stopped one as certain.
-    pub(in crate::cluster) async fn probe_disconnected(&self) {
-        let is_unknown = |peer: &PeerId| !self.is_reachable(peer) && !self.is_silent(peer);
+    /// Asks the members that have closed their connection or sent nothing lately, so that the status does not show the
+    /// copies of a stopped one as certain.
+    pub(in crate::cluster) async fn probe_quiet_members(&self) {
+        let is_recent = |at: Instant| at.elapsed() < QUIET_TIME;
+        let is_unknown = |peer: &PeerId| {
+            let is_active =
+                self.is_reachable(peer) && self.0.net.last_received(peer).is_some_and(is_recent);
+            !is_active && !self.is_silent(peer)
+        };
         Box::pin(self.probe_members(is_unknown)).await;
     }
 

@@ -76,11 +76,15 @@ impl WorstPart {
 
     /// Puts a fault into the errors of the root or of the list. Their status must stay that of Go IPFS Cluster.
     pub(crate) fn show_in(&self, root: &mut GlobalPinInfo) {
-        if self.cid == root.cid && self.state != PartState::Unread {
-            return;
-        }
         let of_part = |fault: &str| format!("part {} {fault}", self.cid);
-        let fault = match (self.state, &self.doubted) {
+        // The status of the list already shows its own state.
+        let is_shown = self.cid == root.cid && self.state != PartState::Unread;
+        let state = if is_shown {
+            PartState::Replicated
+        } else {
+            self.state
+        };
+        let fault = match (state, &self.doubted) {
             (PartState::Lost(loss), _) => of_part(&format!("has {}", loss.text())),
             (PartState::NotPinned, _) => of_part("is not pinned"),
             (PartState::Unavailable, _) => of_part("is unavailable"),

@@ -157,7 +157,7 @@ impl Cluster {
         local: bool,
     ) -> Result<StatusView, ClusterError> {
         if !local {
-            self.probe_disconnected().await;
+            self.probe_quiet_members().await;
         }
         self.status_view(local).await
     }

@@ -13,7 +13,7 @@ use crate::{
     causes::restore_content,
     cluster::{
         Cluster, ClusterError,
-        pins::parts::{PartState, shard_list},
+        pins::parts::{PartState, list_of_parts},
     },
 };
 
@@ -26,7 +26,7 @@ impl Cluster {
         let read = move |state: &dyn StateRead| query::pin_by_cid(state, &cid);
         let spec = self.read_state(read).await?.map(|pin| pin.spec);
         let mut explained = self.explain_pin(cid).await?;
-        if let Some(list) = spec.as_ref().and_then(shard_list) {
+        if let Some(list) = spec.as_ref().and_then(list_of_parts) {
             explained = self.explain_parts(explained, list).await?;
         }
         let read = move |state: &dyn StateRead| query::claims_page(state, &cid, None, CLAIMS_MAX);
@@ -35,17 +35,20 @@ impl Cluster {
         Ok(explained)
     }
 
-    /// Replaces the cause of a root by that of its worst part. `list` contains the shards.
+    /// Replaces the cause of a root or a list by that of its worst part. `list` contains the shards.
     async fn explain_parts(
         &self,
         mut root: PinExplanation,
         list: Cid,
     ) -> Result<PinExplanation, ClusterError> {
         let worst = self.worst_part(list).await?;
-        root.candidates.clear();
+        if root.cid != list {
+            root.candidates.clear();
+        }
         let mut explained = match worst.state {
             PartState::Replicated => root,
             PartState::Unread => unknown(root, &format!("failed to read shard list {list}")),
+            _ if worst.cid == root.cid => root,
             _ => match self.explain_pin(worst.cid).await? {
                 // The holders of the other parts were not asked.
                 part if part.cause == PinCause::Replicated => {

@@ -92,7 +92,7 @@ pub(super) struct Pins<'a> {
     running: BTreeMap<Rank, (u64, Signals)>,
     failures: BTreeMap<Rank, Failure>,
     errors: BTreeMap<Rank, FailedPin>,
-    /// Owned pins that are not selected.
+    /// Owned pins that are not selected. Without a plan, none is selected.
     kept: BTreeSet<Rank>,
     compared_at: Instant,
     guards_due_at: Instant,
@@ -292,6 +292,7 @@ impl<'a> Pins<'a> {
         self.unfinished.extend(self.inventory.doubtful(self.shared));
         let restorable = self.inventory.restorable(self.shared);
         let (Some(plan), owned) = (&mut self.plan, &mut self.inventory.owned) else {
+            self.kept = self.inventory.owned.keys().copied().collect();
             return Ok(());
         };
         for slot in &mut plan.slots {

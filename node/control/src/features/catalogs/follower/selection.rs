@@ -345,6 +345,7 @@ impl Inventory {
         };
         let doubtful = self.doubtful(shared);
         let checked = |rank: &Rank, state| match doubtful.contains(rank) {
+            true if state == PinState::Kept => PinState::KeptUnguarded,
             true => PinState::Unguarded,
             false => state,
         };

@@ -112,13 +112,16 @@ pub enum PinState {
     /// Kubo has had the pin, but has refused its guard or lost it to a late request.
     #[doc(hidden)]
     Unguarded,
+    /// The same for a pin that has left the catalog.
+    #[doc(hidden)]
+    KeptUnguarded,
 }
 
 impl fmt::Display for PinState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Pinned => "pinned",
-            Self::Unguarded => "failed",
+            Self::Unguarded | Self::KeptUnguarded => "failed",
             Self::Queued => "queued",
             Self::Kept | Self::Surplus => "kept",
             Self::OverBudget => "no-room",

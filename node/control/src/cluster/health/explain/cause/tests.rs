@@ -118,7 +118,7 @@ fn missing_targets_are_listed_with_their_obstacles() {
     facts.rule = Some(Holders::Allocated { min: 1, max: 2 });
     let expected = format!(
         "replicated replicated: 1 peer has the content; the repair needs 2 peers, only 1 can store it: peer3 is \
-         cordoned, peer4 has no free space (add a peer, free space, or lower the maximum factor: \
+         cordoned, peer4 has no free space (add a peer, free space, or lower the factors: \
          ipfs-cluster-ctl pin set --replication-max 1 {})",
         cid(1)
     );
@@ -130,8 +130,8 @@ fn stuck_drain_of_a_shard_names_its_root() {
     let mut facts = facts([Pinned, Pinned]);
     facts.candidates.clear();
     (facts.holders[1].is_draining, facts.foreign_factors) = (true, Some(Unplaced::Shard));
-    let end = "only 1 can store it: peer2 is draining (add a peer, free space, or lower the maximum \
-               factor of its root with `pin set --replication-max N`)";
+    let end = "only 1 can store it: peer2 is draining (add a peer, free space, or lower the \
+               factors of its root with `pin set --replication-max N`)";
     assert!(text(&facts).ends_with(end), "{}", text(&facts));
 }
 

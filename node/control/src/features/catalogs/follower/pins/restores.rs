@@ -21,15 +21,13 @@ impl Pins<'_> {
             return Ok(());
         }
         let restorable = self.inventory.restorable(self.shared);
-        let mut errors = std::mem::take(&mut self.restore_errors);
-        errors.retain(|rank, _| restorable.contains_key(rank) && self.is_kept(rank));
-        self.restore_errors = errors;
+        self.restore_errors
+            .retain(|rank, _| restorable.contains_key(rank) && self.kept.contains(rank));
         let guarded = self.inventory.guarded(self.shared);
         let interval = guard_interval(guarded.len());
         for (rank, cid) in guarded {
             let is_owned =
                 self.inventory.owned.contains_key(&rank) || self.running.contains_key(&rank);
-            let is_kept = self.is_kept(&rank);
             let slot = self.plan.as_mut().and_then(|plan| plan.slot(&rank));
             let wanted = slot
                 .as_ref()
@@ -41,7 +39,9 @@ impl Pins<'_> {
                 .update_guard(cid, Box::pin(ready(Ok(wanted))));
             if update.await.map_err(node_error)? {
                 self.restore_errors.remove(&rank);
-            } else if is_kept && let Some(mode) = restorable.get(&rank) {
+            } else if self.kept.contains(&rank)
+                && let Some(mode) = restorable.get(&rank)
+            {
                 self.restore_kept(rank, *mode).await?;
             } else if let Some(slot) = slot.filter(|slot| slot.progress == Progress::Pinned) {
                 slot.progress = Progress::Queued;
@@ -53,22 +53,10 @@ impl Pins<'_> {
         Ok(())
     }
 
-    /// Returns whether a pin is owned and not selected. Without a catalog, none is selected.
-    fn is_kept(&self, rank: &Rank) -> bool {
-        match self.plan {
-            Some(_) => self.kept.contains(rank),
-            None => self.inventory.owned.contains_key(rank),
-        }
-    }
-
     /// Returns the number of the kept pins, without those that need a restore.
     pub(super) fn whole_kept_pins(&self) -> usize {
-        let kept = match self.plan {
-            Some(_) => self.kept.len(),
-            None => self.inventory.owned.len(),
-        };
-        let restored = self.restore_errors.keys().filter(|rank| self.is_kept(rank));
-        kept.saturating_sub(restored.count())
+        let restored = self.restore_errors.keys();
+        self.kept.len() - restored.filter(|rank| self.kept.contains(*rank)).count()
     }
 
     /// Starts without a free worker, because a collection may delete the blocks meanwhile.
