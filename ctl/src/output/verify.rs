@@ -109,6 +109,9 @@ fn conclusion(verification: &Verification) -> String {
     if !open.is_empty() {
         parts.push(format!("Not verified: {}.", open.join(", ")));
     }
+    if sum.pending > 0 {
+        parts.push("Keep the originals of the pins in `pin ls --replicas pending`.".to_owned());
+    }
     parts.join(" ")
 }
 

@@ -34,40 +34,17 @@ pub const RECOVER_QUORUM: &str = "if they are lost for good, stop the remaining 
 /// Next step instead of one that needs a quorum.
 pub(crate) const RESTORE_QUORUM: &str = "restore the quorum first";
 
-/// Doubt about the copies that a peer has reported.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Doubt {
-    /// The peer knows of a bad block, but not yet of all of its pins.
-    UnassignedDamage,
-    /// The peer has not responded to a request, and its ping has yet to expire.
-    Silent,
-}
+/// Doubt about a copy with the status `pinned`. The name of its peer precedes it.
+pub(crate) const UNASSIGNED_DAMAGE: &str =
+    "has found damage, and has yet to check all of its copies";
 
-impl Doubt {
-    /// Returns the text that follows the name of the peer.
-    pub(crate) fn predicate(self) -> &'static str {
-        match self {
-            Self::UnassignedDamage => "has found damage, and has yet to check all of its copies",
-            Self::Silent => "does not respond",
-        }
-    }
+/// Next step after that doubt.
+pub(crate) const CHECK_COPIES: &str =
+    "check this pin with `verify CID`, or all of them: ipfs-cluster-ctl verify --wait";
 
-    /// Adds the doubt to the explanation of a pin. Returns the message, and the step for a replicated pin.
-    pub(crate) fn add_to(self, message: &str, peer: &str) -> (String, String) {
-        let step = match self {
-            Self::UnassignedDamage => {
-                "check this pin with `verify CID`, or all of them: ipfs-cluster-ctl verify --wait"
-                    .to_owned()
-            }
-            Self::Silent => check_silent(peer),
-        };
-        (format!("{message}, but {peer} {}", self.predicate()), step)
-    }
-}
-
-/// Returns the next step if a peer has not responded to a request.
-pub(crate) fn check_silent(peer: &str) -> String {
-    format!("check {peer} and its network")
+/// Adds that doubt to the explanation of a pin.
+pub(crate) fn with_doubt(message: &str, peer_name: &str) -> String {
+    format!("{message}, but {peer_name} {UNASSIGNED_DAMAGE}")
 }
 
 /// State of a pin that had a copy, and has none now.
@@ -173,7 +150,7 @@ pub(crate) fn restore_content(is_sharded: bool) -> Step {
              add makes no shards"
         }
         false => {
-            "restore a backup with content, or add the original again with the same options: ipfs-cluster-ctl add FILE"
+            "restore a backup with content, repeat a `folder save` with `--read-all`, or add the original again with the same options: ipfs-cluster-ctl add FILE"
         }
     };
     Step::either(format!("{REPAIR_BLOCKS}, {CONNECT_PROVIDER}"), upload)

@@ -134,6 +134,12 @@ fn overview_counts_the_damage_that_a_verification_has_just_found() {
         overview_with(peer, "Status: OK").await;
         flip_stored_bit(&blocks::ipfs_dir(&peer.dir), &bytes[300_000..300_064]);
         assert_eq!(peer.ctl(&["verify", "--wait"]).0, 4);
+        assert_eq!(
+            peer.ctl(&["pin", "ls", "-q", "--replicas", "replicated"])
+                .1
+                .trim(),
+            ""
+        );
         assert_eq!(get(peer, "/overview").await["pins"]["replicated"], 0);
     });
 }
@@ -146,11 +152,17 @@ fn copy_of_a_stopped_holder_is_in_doubt_before_its_ping_expires() {
         let cid = add(&cluster.peers[0], "replication=3", &random_bytes(1000)).await;
         cluster.wait_for_status(0, &cid, "pinned", 3).await;
         cluster.peers[2].kill();
-        for command in [&["status", &cid][..], &["pin", "explain", &cid]] {
-            cluster.peers[0]
-                .wait_for_ctl(command, "does not respond")
-                .await;
-        }
+        let peer = &cluster.peers[0];
+        peer.wait_for_ctl(&["status", &cid], "does not respond")
+            .await;
+        let explained = peer.ctl(&["pin", "explain", &cid]).1;
+        assert!(
+            explained.contains("under-replicated, 2 of 3"),
+            "{explained}"
+        );
+        let listed = |class| peer.ctl(&["pin", "ls", "-q", "--replicas", class]).1;
+        assert_eq!(listed("replicated").trim(), "");
+        assert_eq!(listed("under-replicated").trim(), cid);
     });
 }
 

@@ -291,10 +291,18 @@ pub(crate) fn follower_guards_its_pins() {
         follower.until_status("0 of 0 pins selected").await;
         cluster.peers[0].kill();
         follower.kill();
-        kubo.run(&["pin", "rm", &cid]);
-        follower.start(&[]);
-        assert_survives(&kubo, &cid).await;
-        follower.until_status("1 kept").await;
+        for has_file in [true, false] {
+            kubo.run(&["pin", "rm", &cid]);
+            if !has_file {
+                std::fs::remove_file(follower.dir().join("kubo-requests")).unwrap();
+            }
+            follower.start(&[]);
+            assert_survives(&kubo, &cid).await;
+            follower.until_status("1 kept").await;
+            if has_file {
+                follower.kill();
+            }
+        }
 
         relay.refuse(Some(GUARDS));
         let pins = kubo.run(&["pin", "ls", "--quiet", "--type=recursive"]);

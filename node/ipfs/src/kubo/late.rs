@@ -8,7 +8,7 @@
 //! response, the client reports a pin of this CID only with a guard. Kubo can neither cancel a request in advance nor give it
 //! a deadline, so that lasts until the operator confirms the end of the proxy with [`STOPPED_NAME`]. The guard of a wanted CID
 //! ends only while Kubo has its pin. A request that the file cannot take is not sent. If Kubo refuses a guard, queries still
-//! show the pin, so that it can be removed, and [`IpfsNode::check_guard`] fails.
+//! show the pin, so that it can be removed, and [`crate::IpfsNode::check_guard`] fails.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ use ipfs_cluster_protocol::{
     api::failure::UNRECORDED,
     content::{
         Block, DAG_PB,
-        hash::{IDENTITY, build_cid, inline_data},
+        hash::{HashFunction, IDENTITY, build_cid, inline_data},
     },
     id::Cid,
     pin::PinMode,
@@ -43,12 +43,12 @@ use super::{
     collection::directory_of,
     rpc::{Command, is_answered},
 };
-use crate::{IpfsError, IpfsNode};
+use crate::IpfsError;
 
 /// Name of the file of the requests.
 #[doc(hidden)]
 pub const FILE_NAME: &str = "kubo-requests";
-/// Name of the file beside it that the operator creates while no proxy runs.
+/// Name of the file in the same directory that the operator creates while no proxy runs.
 const STOPPED_NAME: &str = "proxy-stopped";
 /// Time after which the log names an unwanted pin. Its unpin may wait in a queue.
 const UNWANTED_REPORT_DELAY: Duration = Duration::from_secs(3600);
@@ -59,7 +59,7 @@ const ENDED_GUARDS_MAX: usize = 4;
 
 fn end_guards() -> String {
     format!(
-        "stop each proxy before Kubo, create the file {STOPPED_NAME} beside {FILE_NAME}, and start the proxies again"
+        "stop each proxy before Kubo, create the file {STOPPED_NAME} next to {FILE_NAME}, and start the proxies again"
     )
 }
 
@@ -90,6 +90,10 @@ struct State {
     unanswered: BTreeMap<Cid, Unanswered>,
     /// Whether Kubo has yet to respond after such a request.
     is_silent: bool,
+    /// Whether the file was missing at the start, until [`Kubo::remember_guards`].
+    is_forgetful: bool,
+    /// Whether the log has reported that [`STOPPED_NAME`] cannot be removed.
+    has_reported_stopped: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -107,6 +111,22 @@ struct Guards {
     current: Option<Guard>,
     /// A late request can also create a guard, so its removal is repeated.
     ended: Vec<Guard>,
+    /// Only in the file, and not in that of earlier versions.
+    #[serde(default)]
+    checksum: Option<u64>,
+}
+
+impl Guards {
+    fn checksum_with(&self, cid: Cid) -> u64 {
+        let mut bytes = cid.to_bytes();
+        bytes.push(self.current.is_some().into());
+        for guard in self.current.iter().chain(&self.ended) {
+            bytes.push((guard.mode == PinMode::Recursive).into());
+            bytes.extend(guard.nonce.to_be_bytes());
+        }
+        let hash = HashFunction::SHA2_256.digest(&bytes);
+        u64::from_be_bytes(hash.digest().first_chunk().copied().unwrap_or_default())
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -216,7 +236,7 @@ impl LateRequests {
     /// Brings the file up to date.
     pub(super) async fn save(&self) -> Result<(), IpfsError> {
         let file = self.file.lock().await;
-        let saved = {
+        let mut saved: Vec<(Cid, Guards)> = {
             let state = self.state.lock();
             let unanswered = state
                 .unanswered
@@ -225,6 +245,9 @@ impl LateRequests {
             let running = state.running.keys().map(|cid| (*cid, Guards::default()));
             unanswered.chain(running).collect()
         };
+        for (cid, guards) in &mut saved {
+            guards.checksum = Some(guards.checksum_with(*cid));
+        }
         match self.needs_write.swap(false, Ordering::Relaxed) {
             true => file.write(saved).await,
             false => drop(file.save(saved).await),
@@ -244,14 +267,25 @@ impl LateRequests {
     async fn check_stopped(&self) {
         let (disk, dir) = (self.disk.clone(), self.dir.clone());
         let removal = self.executor.run(move || {
-            disk.remove_file(&dir.join(STOPPED_NAME))?;
-            disk.sync_dir(&dir)
+            let path = dir.join(STOPPED_NAME);
+            let remove = || disk.remove_file(&path).and_then(|()| disk.sync_dir(&dir));
+            disk.exists(&path).then(remove)
         });
-        if let Ok(Ok(())) = removal.await {
-            tracing::info!("proxy has stopped, ending guards");
-            let mut state = self.state.lock();
-            for request in state.unanswered.values_mut() {
-                request.may_arrive = false;
+        let Ok(Some(removal)) = removal.await else {
+            return;
+        };
+        let mut state = self.state.lock();
+        let has_reported = std::mem::replace(&mut state.has_reported_stopped, removal.is_err());
+        match removal {
+            Ok(()) => {
+                tracing::info!("proxy has stopped, ending guards");
+                for request in state.unanswered.values_mut() {
+                    request.may_arrive = false;
+                }
+            }
+            Err(_) if has_reported => {}
+            Err(error) => {
+                tracing::warn!(file = STOPPED_NAME, %error, "failed to remove file, keeping guards")
             }
         }
     }
@@ -267,13 +301,26 @@ impl Kubo {
     pub async fn with_request_file(self, dir: &Path, env: &Env) -> io::Result<Self> {
         let path = dir.join(FILE_NAME);
         let (file, saved) = SavedFile::<Vec<_>>::try_open(path.clone(), FILE_NAME, env).await;
+        let is_whole =
+            |(cid, it): &(Cid, Guards)| it.checksum.is_none_or(|sum| sum == it.checksum_with(*cid));
+        let saved = saved.and_then(|saved| match saved.iter().all(is_whole) {
+            true => Ok(saved),
+            false => Err(io::Error::other("wrong checksum")),
+        });
         let saved = saved.map_err(|error| {
             io::Error::other(format!(
                 "failed to read {}: {error}; if it is damaged, restart each proxy before Kubo, and then remove the file",
                 path.display()
             ))
         })?;
-        let mut state = State::default();
+        let (disk, executor) = (
+            env.disk.clone(),
+            env.executors.serial_executor(STOPPED_NAME),
+        );
+        let mut state = State {
+            is_forgetful: !executor.run(move || disk.exists(&path)).await?,
+            ..State::default()
+        };
         for (cid, guards) in saved {
             state.add_unanswered(cid, guards);
         }
@@ -284,9 +331,30 @@ impl Kubo {
             turn: ().into(),
             dir: dir.to_owned(),
             disk: env.disk.clone(),
-            executor: env.executors.serial_executor(STOPPED_NAME),
+            executor,
         }));
         Ok(Self { late, ..self })
+    }
+
+    /// Takes the owned pins that Kubo lacks at the start. If the file was missing, a late request may have removed them
+    /// while a forgotten guard kept their blocks, so they count as guarded.
+    #[doc(hidden)]
+    pub async fn remember_guards(&self, missing: &[(Cid, PinMode)]) {
+        let Some(late) = &self.late else { return };
+        {
+            let mut state = late.state.lock();
+            if !std::mem::take(&mut state.is_forgetful) {
+                return;
+            }
+            // The pins of an emptied node must not fill the list.
+            for &(cid, mode) in missing.iter().take(CIDS_MAX / 2) {
+                let nonce = rand::random();
+                state.add_unanswered(cid, Guards::default());
+                state.replace_guard(cid, Some(Guard { mode, nonce }));
+            }
+        }
+        // Each request repeats a failed save.
+        let _ = late.save().await;
     }
 
     /// Runs a request that can remove the pin of a CID, or add its guard.
@@ -300,9 +368,7 @@ impl Kubo {
         };
         // Otherwise an outage would add the CID of each attempt.
         if requests.state.lock().is_silent {
-            if let Err(error @ IpfsError::Unreachable(_)) = self.version().await {
-                return Err(error);
-            }
+            self.pin_name(cid, PinMode::Recursive, false).await?;
             requests.state.lock().is_silent = false;
         }
         requests.check_stopped().await;
@@ -407,7 +473,7 @@ impl Kubo {
         Ok(refusal)
     }
 
-    /// Implements [`IpfsNode::check_guard`].
+    /// Implements [`crate::IpfsNode::check_guard`].
     pub(super) fn guard_refusal(&self, cid: Cid) -> Option<IpfsError> {
         let request = self.late.as_ref()?.unanswered(cid);
         let refusal = request.filter(|it| it.may_arrive)?.refusal?;
@@ -425,7 +491,7 @@ impl Kubo {
         }
     }
 
-    /// Implements [`IpfsNode::update_guard`].
+    /// Implements [`crate::IpfsNode::update_guard`].
     pub(super) async fn follow_guard(
         &self,
         cid: Cid,

@@ -46,6 +46,9 @@ const QUERY_SAFE: &AsciiSet = &NON_ALPHANUMERIC
 /// apart from those of the JavaScript client, such as this one.
 pub(super) const TAG_OPTION: &str = "search-params";
 
+/// Start of the error for a response that may come from a proxy.
+pub(super) const NOT_FROM_NODE: &str = "IPFS request failed (is it running?)";
+
 /// Command with its arguments, as in a URL after `/api/v0/`.
 #[derive(Debug, Clone)]
 pub(super) struct Command {
@@ -204,7 +207,11 @@ impl RpcClient {
 
 /// Returns whether a request has reached the node, according to its result.
 pub(super) fn is_answered<T>(result: &Result<T, IpfsError>) -> bool {
-    !matches!(result, Err(IpfsError::Unreachable(_)))
+    match result {
+        Err(IpfsError::Unreachable(_)) => false,
+        Err(IpfsError::Rejected(text)) => !text.starts_with(NOT_FROM_NODE),
+        _ => true,
+    }
 }
 
 /// Converts an error response.
@@ -224,7 +231,7 @@ fn error_status(path: &str, status: StatusCode, body: &[u8]) -> IpfsError {
         Err(_) => {
             let body = String::from_utf8_lossy(body.get(..256).unwrap_or(body));
             let body = body.trim_end();
-            format!("IPFS request failed (is it running?) ({path}). Code {code}: {body}")
+            format!("{NOT_FROM_NODE} ({path}). Code {code}: {body}")
         }
     };
     match code {

@@ -175,8 +175,25 @@ async fn guard_against_late_request_ends_with_the_proxy_and_a_pin() {
     assert_eq!(update(mode, add).await, (true, 1));
     assert_eq!(start().await.guarded_cids(), []);
     assert!(!dir.path().join("proxy-stopped").exists());
+}
 
-    std::fs::write(dir.path().join("kubo-requests"), "damaged").unwrap();
+#[tokio::test]
+async fn damaged_request_file_is_refused() {
+    let server = ScriptedServer::new(|_| plain(502, ""));
+    let (dir, env, root) = (tempfile::tempdir().unwrap(), real::env(), cid(ROOT));
+    let node = kubo(&server).with_request_file(dir.path(), &env).await;
+    assert!(node.unwrap().unpin(root).await.is_err());
+    let path = dir.path().join("kubo-requests");
+    let whole = std::fs::read(&path).unwrap();
+    for bit in 0..8 * whole.len() {
+        let mut bytes = whole.clone();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        std::fs::write(&path, bytes).unwrap();
+        if let Ok(node) = kubo(&server).with_request_file(dir.path(), &env).await {
+            assert_eq!(node.guarded_cids(), [root], "bit {bit}");
+        }
+    }
+    std::fs::write(path, "").unwrap();
     let damaged = kubo(&server).with_request_file(dir.path(), &env).await;
     assert!(
         damaged
@@ -188,18 +205,18 @@ async fn guard_against_late_request_ends_with_the_proxy_and_a_pin() {
 
 #[tokio::test]
 async fn outage_records_only_its_first_request() {
-    let (server, dir) = (
-        ScriptedServer::new(|_| plain(502, "")),
-        tempfile::tempdir().unwrap(),
-    );
-    let node = kubo(&server)
-        .with_request_file(dir.path(), &real::env())
-        .await
-        .unwrap();
-    for root in [ROOT, OTHER] {
-        assert!(node.unpin(cid(root)).await.is_err());
+    for status in [502, 429] {
+        let server = ScriptedServer::new(move |_| plain(status, ""));
+        let (dir, env) = (tempfile::tempdir().unwrap(), real::env());
+        let node = kubo(&server)
+            .with_request_file(dir.path(), &env)
+            .await
+            .unwrap();
+        for root in [ROOT, OTHER] {
+            assert!(node.unpin(cid(root)).await.is_err());
+        }
+        assert_eq!(node.guarded_cids(), [cid(ROOT)]);
     }
-    assert_eq!(node.guarded_cids(), [cid(ROOT)]);
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use ipfs_cluster_protocol::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Kubo;
+use super::{Kubo, rpc::NOT_FROM_NODE};
 use crate::IpfsError;
 
 /// Interval between two checks while writes succeed.
@@ -22,7 +22,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 /// Minimum interval between two successful checks.
 const INTERVAL_MIN: Duration = Duration::from_secs(60);
 /// Parts of the errors that, like a full disk, show no fault of the store: a limit, and the refusal of a proxy.
-const OTHER_CAUSES: [&str; 2] = ["too many open files", "is it running?"];
+const OTHER_CAUSES: [&str; 2] = ["too many open files", NOT_FROM_NODE];
 
 /// Schedule of the checks.
 #[derive(Debug)]

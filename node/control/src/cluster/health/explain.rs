@@ -113,7 +113,7 @@ fn to_candidate((member, obstacle): (Member, Option<Obstacle>)) -> PinCandidate 
 impl Cluster {
     /// Explains one pin, without the parts of sharded content.
     async fn explain_pin(&self, cid: Cid) -> Result<PinExplanation, ClusterError> {
-        let view = self.checked_status_view(false).await?;
+        let view = self.status_view(false).await?;
         let deadline = Instant::now() + PEERS_TIMEOUT;
         let read = move |state: &dyn StateRead| {
             let header = StateHeader::load(state)?;
@@ -135,9 +135,7 @@ impl Cluster {
                 |(member, attempts)| self.explain_holder(pin, &member, &view, attempts, now);
             (holders, peers) = attempts.into_iter().filter_map(explain).unzip();
         }
-        let tally = pin.as_ref().map(|pin| self.tally(pin, &view));
-        let (has_lost_holder, was_lost) =
-            tally.map_or((false, false), |it| (it.has_lost_holder, it.was_lost));
+        let (has_lost_holder, was_lost) = self.losses(pin.as_ref(), &view);
         let has_leader = self.has_leader();
         let facts = Facts {
             cid,
@@ -147,7 +145,9 @@ impl Cluster {
             voters: self.voters(&members, has_leader),
             has_leader,
             was_lost,
-            doubted: pin.as_ref().and_then(|pin| self.doubted_holder(pin, &view)),
+            doubted: pin
+                .as_ref()
+                .and_then(|pin| view.doubted_holder(pin, &self.0.tables)),
             is_sharded: pin.iter().any(|pin| pin.spec.pin_type != PinType::Data),
             limit_hint: limit_hint(&self.0.monitor, &blocked(&candidates), &members),
             holders,
@@ -193,7 +193,7 @@ impl Cluster {
         let queries = stream::iter(members).map(|member| {
             let request = request.clone();
             async move {
-                let is_up = self.0.monitor.availability(&member) != Availability::Down;
+                let is_up = self.may_respond(&member);
                 if !is_up || self.shown_phase(pin, &member.peer) == Some(PinPhase::Pinned) {
                     return (member, None);
                 }
@@ -222,7 +222,7 @@ impl Cluster {
             return (discovery::explain(cid, &[(String::new(), sharded)]), None);
         }
         let has_content = |member: &&Member| {
-            self.0.monitor.availability(member) != Availability::Down
+            self.may_respond(member)
                 && self.shown_phase(pin, &member.peer) == Some(PinPhase::Pinned)
         };
         let queries = members.iter().filter(has_content).map(|member| async move {
@@ -264,7 +264,7 @@ impl Cluster {
         let column = view.peers.iter().find(|column| column.peer == *peer)?;
         let progress = Progress::new(&self.0.tables, pin, peer, attempts);
         let ping = monitor.last_ping(peer);
-        let is_up = monitor.availability(member) != Availability::Down;
+        let is_up = self.may_respond(member);
         let reachability = ping.as_ref().and_then(|ping| ping.reachability);
         let fault = column.uncounted.as_ref().filter(|_| is_up);
         let ipfs_error = fault.map(|fault| {
@@ -318,6 +318,16 @@ impl Cluster {
             reachability: reachability.filter(|_| is_up),
         };
         Some((facts, explained))
+    }
+
+    /// Returns whether a pin has lost a holder, and whether it had lost all copies at the last count.
+    fn losses(&self, pin: Option<&Pin>, view: &StatusView) -> (bool, bool) {
+        let tally = pin.map(|pin| view.tally(pin, &self.0.tables, &self.0.replicas));
+        tally.map_or((false, false), |it| (it.has_lost_holder, it.was_lost))
+    }
+
+    fn may_respond(&self, member: &Member) -> bool {
+        self.0.monitor.availability(member) != Availability::Down && !self.is_silent(&member.peer)
     }
 
     fn has_leader(&self) -> bool {

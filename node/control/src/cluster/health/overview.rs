@@ -339,7 +339,7 @@ impl Cluster {
     }
 
     /// Asks each selected member whose ping is still valid, because it may have stopped since.
-    async fn probe_members(&self, is_selected: impl Fn(&PeerId) -> bool) {
+    pub(super) async fn probe_members(&self, is_selected: impl Fn(&PeerId) -> bool) {
         let (members, expired) = (
             self.member_watch().borrow().clone(),
             self.0.monitor.expired_pings(),

@@ -325,7 +325,7 @@ impl Detector<'_> {
             } else if member.is_up && member.is_silent {
                 Finding::new(
                     format!("{name} does not respond to {local}"),
-                    causes::check_silent(name),
+                    format!("check {name} and its network"),
                 )
             } else if member.is_up && member.lacks_status && has_pins {
                 let message = format!("{name} has not reported the status of its pins yet");
@@ -387,10 +387,7 @@ impl Detector<'_> {
             let pins = pin_count(member.lost_pins);
             let mut message = format!("{name} lost content of {pins} and tries to fetch it again");
             if member.report.has_unassigned_damage {
-                message = format!(
-                    "{message}; it {}",
-                    causes::Doubt::UnassignedDamage.predicate()
-                );
+                message = format!("{message}; it {}", causes::UNASSIGNED_DAMAGE);
             }
             let hint = format!(
                 "check the disk of {name}, run `ipfs-cluster-ctl verify --wait` if this lasts, and list the pins: \

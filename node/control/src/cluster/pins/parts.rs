@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::status::StatusView;
 use crate::{
-    causes::{Doubt, Loss},
+    causes::{Loss, UNASSIGNED_DAMAGE},
     cluster::{Cluster, ClusterError, add::sharded::read_shard_list},
 };
 
@@ -48,7 +48,7 @@ pub(crate) struct WorstPart {
     pub(crate) cid: Cid,
     pub(crate) state: PartState,
     /// Name of a peer whose copy of any part is in doubt.
-    pub(crate) doubted: Option<(String, Doubt)>,
+    pub(crate) doubted: Option<String>,
 }
 
 /// Returns the list of the shards, if this is the root of sharded content.
@@ -93,7 +93,7 @@ impl WorstPart {
             (PartState::Unread, _) => {
                 "the shards are unknown, because their list was not read in time".to_owned()
             }
-            (_, Some((name, doubt))) => format!("{name} {}", doubt.predicate()),
+            (_, Some(name)) => format!("{name} {UNASSIGNED_DAMAGE}"),
             (PartState::Pending, None) => of_part("has yet to get its copies"),
             (PartState::Replicated, None) => return,
         };
@@ -164,8 +164,8 @@ impl Cluster {
     }
 
     /// Returns the state, and the name of a holder whose copy is in doubt.
-    fn part_state(&self, part: &Pin, view: &StatusView) -> (PartState, Option<(String, Doubt)>) {
-        let tally = self.tally(part, view);
+    fn part_state(&self, part: &Pin, view: &StatusView) -> (PartState, Option<String>) {
+        let tally = view.tally(part, &self.0.tables, &self.0.replicas);
         let errors = || self.errors_of(&[part.seq]);
         let state = match tally.class() {
             _ if tally.is_lost() => PartState::Lost(Loss::of(&errors())),
@@ -175,6 +175,6 @@ impl Cluster {
             ReplicaClass::Pending => PartState::Failing,
             ReplicaClass::Replicated => PartState::Replicated,
         };
-        (state, self.doubted_holder(part, view))
+        (state, view.doubted_holder(part, &self.0.tables))
     }
 }

@@ -221,6 +221,13 @@ impl Search {
         if !is_named || !self.has_bitmaps() {
             return Ok(is_named);
         }
+        let class = || self.status_view.class(pin, &self.tables, &self.replicas);
+        if conditions
+            .replicas
+            .is_some_and(|wanted| class() != Some(wanted))
+        {
+            return Ok(false);
+        }
         let (segment, low) = pin.seq.segment_and_offset();
         // Avoids a copy of the bitmap for each pin.
         if let Some(known) = self.selected.borrow().get(&segment) {
@@ -263,7 +270,11 @@ impl Search {
             sets.push(held_by(member)?);
         }
         if let Some(class) = self.list.conditions.replicas {
-            sets.push(self.replicas.class_in_segment(class, segment));
+            let mut pins = self.replicas.class_in_segment(class, segment);
+            for column in self.status_view.peers.iter().filter(|it| it.is_silent) {
+                pins |= held_by(column.member_no)?;
+            }
+            sets.push(pins);
         }
         if self.list.conditions.failing {
             let mut failing = RoaringBitmap::new();
@@ -340,6 +351,15 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns the view for a page. For a selection by class, first brings the classes up to date.
+    async fn list_view(&self, list: &PinList, local: bool) -> Result<StatusView, ClusterError> {
+        if list.conditions.replicas.is_some() {
+            self.probe_quiet_members().await;
+            self.0.replica_counter.count_recent_pins().await;
+        }
+        self.status_view(local).await
+    }
+
     /// Returns a page of a list, with the pins as they are in the state.
     pub async fn allocations_page(
         &self,
@@ -347,7 +367,7 @@ impl Cluster {
         from: ListPosition,
         limit: usize,
     ) -> Result<ListPage<Pin>, ClusterError> {
-        let status_view = Arc::new(self.status_view(false).await?);
+        let status_view = Arc::new(self.list_view(list, false).await?);
         let page = self.list_page((list, ""), status_view, from, limit, |seen| Some(seen.pin));
         let mut page = page.await?;
         if list.conditions.replicas.is_some() {
@@ -397,10 +417,13 @@ impl Cluster {
         from: ListPosition,
         limit: usize,
     ) -> Result<ListPage<ListedPin>, ClusterError> {
+        if !list.local {
+            self.probe_quiet_members().await;
+        }
         let status_view = Arc::new(StatusView {
             shows_sharded: true,
             shows_last_error: list.conditions.failing,
-            ..self.checked_status_view(list.local).await?
+            ..self.list_view(list, list.local).await?
         });
         let replicas = &self.0.replicas;
         let view = status_view.clone();
@@ -412,7 +435,7 @@ impl Cluster {
                     .retain(|_, peer| peer.status != TrackerStatus::Remote);
             }
             let details = details.then(|| PinDetails {
-                class: replicas.class_of(pin.seq),
+                class: view.class(&pin, &self.0.tables, replicas),
                 size: pin.spec.size,
                 owner: None,
                 version: version_of(&pin, &pin.spec.name),

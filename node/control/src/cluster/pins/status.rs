@@ -19,10 +19,9 @@ use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use ipfs_cluster_protocol::{
     api::{
         status::{GlobalPinInfo, PinInfoShort, PinTypeFilter, StatusFilter, TrackerStatus},
-        tally::{CopyState, Holder},
         time::Time,
     },
-    id::{Cid, MemberNo, PeerId, PinSeq, Rev},
+    id::{Cid, MemberNo, PeerId, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
     other_names::without_names,
     pin::{Holders, Pin, PinPhase, Tombstone},
@@ -39,7 +38,6 @@ use tokio::time::{Instant, sleep};
 
 use super::{pages, parts::list_of_parts, selection::PinList};
 use crate::{
-    causes::Doubt,
     cluster::{Cluster, ClusterError, ItemStream, rpc::call_error, tenants::SeenPin},
     monitor::StoreFault,
     status::{StatusTables, TablesView},
@@ -152,10 +150,7 @@ impl Cluster {
     }
 
     /// Like [`Self::status_view`], for the response to a client.
-    pub(crate) async fn checked_status_view(
-        &self,
-        local: bool,
-    ) -> Result<StatusView, ClusterError> {
+    async fn checked_status_view(&self, local: bool) -> Result<StatusView, ClusterError> {
         if !local {
             self.probe_quiet_members().await;
         }
@@ -191,34 +186,10 @@ pub(crate) struct PeerColumn {
     pub(crate) uncounted: Option<StoreFault>,
     /// Whether the peer and its IPFS node respond.
     pub(crate) is_live: bool,
-    /// Reason why its copies may not be what it has reported.
-    pub(crate) doubt: Option<Doubt>,
-}
-
-impl PeerColumn {
-    /// Returns the state of this peer as a holder of a pin.
-    pub(crate) fn holder(&self, pin: &Pin, tables: &TablesView<'_>) -> Holder {
-        let phase = match self.is_live {
-            true => tables.status(&self.peer, pin.seq, pin.rev).map(|it| it.0),
-            // It never reports on later changes of the pin, such as those of the repair.
-            false => tables.last_phase(&self.peer, pin.seq),
-        };
-        let copy = match phase {
-            Some(PinPhase::Pinned) => CopyState::Whole,
-            _ if tables.as_of(&self.peer) == Rev(0) => CopyState::Unknown,
-            _ => CopyState::Fetching,
-        };
-        let is_up = self.is_live;
-        Holder { is_up, copy }
-    }
-
-    /// Returns the name of the peer, or its ID if it has no name.
-    pub(crate) fn label(&self) -> String {
-        match self.name.as_str() {
-            "" => self.peer.to_string(),
-            name => name.to_owned(),
-        }
-    }
+    /// Whether the peer has not responded to a request, and its ping has yet to expire.
+    pub(crate) is_silent: bool,
+    /// Whether the peer knows of a bad block, but not yet of all of its pins.
+    pub(crate) has_unassigned_damage: bool,
 }
 
 /// Status of one pin on one peer.
@@ -229,10 +200,6 @@ impl StatusView {
     fn new(members: Vec<Member>, cluster: &Cluster, local: Option<&PeerId>) -> Self {
         let monitor = &cluster.0.monitor;
         let silent = monitor.expired_pings();
-        let doubt = |peer: &PeerId| match monitor.report_of(peer).has_unassigned_damage {
-            true => Some(Doubt::UnassignedDamage),
-            false => (cluster.is_silent(peer) && !silent.contains(peer)).then_some(Doubt::Silent),
-        };
         let members = members
             .into_iter()
             .filter(|m| local.is_none_or(|local| *local == m.peer));
@@ -243,8 +210,9 @@ impl StatusView {
                 .and_then(|ping| ping.ipfs_id),
             ping_expired: silent.contains(&member.peer),
             uncounted: monitor.uncounted_store(&member.peer),
-            is_live: monitor.is_live(&member),
-            doubt: doubt(&member.peer),
+            is_live: monitor.is_live(&member) && !cluster.is_silent(&member.peer),
+            is_silent: cluster.is_silent(&member.peer) && !silent.contains(&member.peer),
+            has_unassigned_damage: monitor.report_of(&member.peer).has_unassigned_damage,
             name: member.name,
             peer: member.peer,
         });
@@ -349,15 +317,19 @@ impl StatusView {
     ) -> BTreeMap<PeerId, PinInfoShort> {
         let short = |column: &PeerColumn| {
             let (status, attempt) = show(column);
-            let error = match (column.doubt, attempt) {
-                (Some(doubt), _) if status == TrackerStatus::Pinned => {
-                    format!("the peer {}", doubt.predicate())
+            let error = match attempt {
+                _ if status == TrackerStatus::Pinned && column.is_silent => {
+                    "the peer does not respond".to_owned()
                 }
-                (_, Some(attempt)) if self.shows_error(status, attempt) => attempt.error.clone(),
-                (_, None) if status == TrackerStatus::ClusterError => {
+                _ if status == TrackerStatus::Pinned && column.has_unassigned_damage => {
+                    format!("the peer {}", crate::causes::UNASSIGNED_DAMAGE)
+                }
+                Some(attempt) if self.shows_error(status, attempt) => attempt.error.clone(),
+                Some(_) => String::new(),
+                None if status == TrackerStatus::ClusterError => {
                     "no metrics from this peer; it may be down or disconnected".into()
                 }
-                _ => String::new(),
+                None => String::new(),
             };
             PinInfoShort {
                 peername: column.name.clone(),

@@ -1,16 +1,16 @@
-//! Judges the copies of one pin by the status tables, for its explanation and as a part of sharded content.
+//! Judges the copies of one pin by the status tables. The replica index does that for all pins at once.
 
 use ipfs_cluster_protocol::{
-    api::tally::{CopyState, Tally},
-    pin::{Holders, Pin},
+    api::{
+        overview::ReplicaClass,
+        tally::{CopyState, Holder, Tally},
+    },
+    id::Rev,
+    pin::{Holders, Pin, PinPhase},
 };
 
 use super::status::{PeerColumn, StatusView};
-use crate::{causes::Doubt, cluster::Cluster};
-
-fn holders<'a>(pin: &'a Pin, view: &'a StatusView) -> impl Iterator<Item = &'a PeerColumn> {
-    view.peers.iter().filter(|it| pin.is_held_by(&it.peer))
-}
+use crate::status::{ReplicaIndex, StatusTables, TablesView};
 
 /// Returns whether a peer of a pin was removed and not replaced yet.
 fn has_lost_holder(pin: &Pin) -> bool {
@@ -18,28 +18,61 @@ fn has_lost_holder(pin: &Pin) -> bool {
     matches!(pin.spec.holders(), Holders::Allocated { .. }) && allocations < pin.target_copies
 }
 
-impl Cluster {
-    /// Returns the copies of a pin on all members.
-    pub(crate) fn tally(&self, pin: &Pin, view: &StatusView) -> Tally {
-        let tables = &self.0.tables;
-        let holders: Vec<_> = tables.read(|tables| {
-            holders(pin, view)
-                .map(|it| it.holder(pin, tables))
-                .collect()
-        });
+impl PeerColumn {
+    /// Returns the state of this peer as a holder of a pin.
+    pub(crate) fn holder(&self, pin: &Pin, tables: &TablesView<'_>) -> Holder {
+        let phase = match self.is_live {
+            true => tables.status(&self.peer, pin.seq, pin.rev).map(|it| it.0),
+            // It never reports on later changes of the pin, such as those of the repair.
+            false => tables.last_phase(&self.peer, pin.seq),
+        };
+        let copy = match phase {
+            Some(PinPhase::Pinned) => CopyState::Whole,
+            _ if tables.as_of(&self.peer) == Rev(0) => CopyState::Unknown,
+            _ => CopyState::Fetching,
+        };
+        let is_up = self.is_live;
+        Holder { is_up, copy }
+    }
+}
+
+impl StatusView {
+    fn holders<'a>(&'a self, pin: &'a Pin) -> impl Iterator<Item = &'a PeerColumn> {
+        self.peers.iter().filter(|it| pin.is_held_by(&it.peer))
+    }
+
+    /// Returns the copies of a pin. The view must have all members.
+    pub(crate) fn tally(&self, pin: &Pin, tables: &StatusTables, index: &ReplicaIndex) -> Tally {
+        let holders: Vec<_> =
+            tables.read(|tables| self.holders(pin).map(|it| it.holder(pin, tables)).collect());
         Tally {
             has_lost_holder: has_lost_holder(pin),
-            was_lost: self.0.replicas.is_lost(pin.seq),
-            ..Tally::new(pin.spec.holders(), view.peers.len(), holders)
+            was_lost: index.is_lost(pin.seq),
+            ..Tally::new(pin.spec.holders(), self.peers.len(), holders)
         }
     }
 
-    /// Returns the name of a holder whose reported copy is in doubt.
-    pub(crate) fn doubted_holder(&self, pin: &Pin, view: &StatusView) -> Option<(String, Doubt)> {
-        self.0.tables.read(|tables| {
-            let mut copies =
-                holders(pin, view).filter(|it| it.holder(pin, tables).copy == CopyState::Whole);
-            copies.find_map(|it| it.doubt.map(|doubt| (it.label(), doubt)))
+    /// Returns the class of a pin in a list. The index counts the copies of a silent holder until its ping expires.
+    pub(super) fn class(
+        &self,
+        pin: &Pin,
+        tables: &StatusTables,
+        index: &ReplicaIndex,
+    ) -> Option<ReplicaClass> {
+        match self.holders(pin).any(|holder| holder.is_silent) {
+            true => Some(self.tally(pin, tables, index).class()),
+            false => index.class_of(pin.seq),
+        }
+    }
+
+    /// Returns the name of a holder whose reported copy may contain damage that it has found.
+    pub(crate) fn doubted_holder(&self, pin: &Pin, tables: &StatusTables) -> Option<String> {
+        let mut damaged = self.holders(pin).filter(|it| it.has_unassigned_damage);
+        let doubted = tables
+            .read(|tables| damaged.find(|it| it.holder(pin, tables).copy == CopyState::Whole))?;
+        Some(match doubted.name.as_str() {
+            "" => doubted.peer.to_string(),
+            name => name.to_owned(),
         })
     }
 }

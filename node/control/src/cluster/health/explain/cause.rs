@@ -18,7 +18,7 @@ use ipfs_cluster_protocol::{
 };
 
 use crate::{
-    causes::{self, Doubt, Finding, Loss, NAMED_PEERS_MAX, Step, list},
+    causes::{self, Finding, Loss, NAMED_PEERS_MAX, Step, list},
     cluster::health::problems::clock_time,
     monitor::Storage,
 };
@@ -42,7 +42,7 @@ pub(super) struct Facts {
     /// Whether the pin had lost all copies at the last count.
     pub(super) was_lost: bool,
     /// Name of a holder whose copy is in doubt.
-    pub(super) doubted: Option<(String, Doubt)>,
+    pub(super) doubted: Option<String>,
     /// Whether the pin is a part of sharded content.
     pub(super) is_sharded: bool,
     /// Next step if the configuration of other peers leaves no space for the pin.
@@ -439,11 +439,10 @@ fn no_block(failed: &[&HolderFacts], provide: Step) -> Texts {
 /// Returns the first cause that applies, with a step that works in the state of the cluster.
 pub(super) fn explain(facts: &Facts) -> Explained {
     let (cause, mut message, mut step) = first_cause(facts);
-    if let Some((name, doubt)) = &facts.doubted {
-        let (doubted, check) = doubt.add_to(&message, name);
-        message = doubted;
+    if let Some(name) = &facts.doubted {
+        message = causes::with_doubt(&message, name);
         if cause == PinCause::Replicated {
-            step = check.into();
+            step = causes::CHECK_COPIES.into();
         }
     }
     let hint = match facts.quorum_lost() {

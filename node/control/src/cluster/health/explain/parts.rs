@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
 };
 
 use crate::{
-    causes::restore_content,
+    causes::{CHECK_COPIES, UNASSIGNED_DAMAGE, restore_content, with_doubt},
     cluster::{
         Cluster, ClusterError,
         pins::parts::{PartState, list_of_parts},
@@ -25,6 +25,8 @@ impl Cluster {
     pub async fn explain(&self, cid: Cid) -> Result<PinExplanation, ClusterError> {
         let read = move |state: &dyn StateRead| query::pin_by_cid(state, &cid);
         let spec = self.read_state(read).await?.map(|pin| pin.spec);
+        Box::pin(self.probe_members(|_| true)).await;
+        self.0.replica_counter.count_recent_pins().await;
         let mut explained = self.explain_pin(cid).await?;
         if let Some(list) = spec.as_ref().and_then(list_of_parts) {
             explained = self.explain_parts(explained, list).await?;
@@ -57,13 +59,13 @@ impl Cluster {
                 part => with_part(root, part),
             },
         };
-        if let Some((name, doubt)) = worst.doubted
-            && !explained.message.contains(doubt.predicate())
+        if let Some(name) = worst
+            .doubted
+            .filter(|_| !explained.message.contains(UNASSIGNED_DAMAGE))
         {
-            let (message, step) = doubt.add_to(&explained.message, &name);
-            explained.message = message;
+            explained.message = with_doubt(&explained.message, &name);
             if explained.cause == PinCause::Replicated {
-                explained.hint = step;
+                CHECK_COPIES.clone_into(&mut explained.hint);
             }
         }
         Ok(explained)

@@ -149,7 +149,8 @@ impl World {
             ping_expired: *silent,
             uncounted: None,
             is_live: !silent,
-            doubt: None,
+            is_silent: false,
+            has_unassigned_damage: false,
         });
         let peers = shown.filter(|shown| !local || shown.peer == peer(1));
         StatusView {

@@ -112,7 +112,7 @@ pub enum PinState {
     /// Kubo has had the pin, but has refused its guard or lost it to a late request.
     #[doc(hidden)]
     Unguarded,
-    /// The same for a pin that has left the catalog.
+    /// Like `Unguarded`, for a pin that has left the catalog.
     #[doc(hidden)]
     KeptUnguarded,
 }
