@@ -110,7 +110,7 @@ fn conclusion(verification: &Verification) -> String {
         parts.push(format!("Not verified: {}.", open.join(", ")));
     }
     if sum.pending > 0 {
-        parts.push("Keep the originals of the pins in `pin ls --replicas pending`.".to_owned());
+        parts.push("Keep the originals until `overview` counts all pins as replicated.".to_owned());
     }
     parts.join(" ")
 }

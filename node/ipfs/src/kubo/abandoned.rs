@@ -114,7 +114,7 @@ impl RunningPin<'_> {
         let request = async move {
             let post = kubo.rpc.post(command, kubo.timeouts.pin);
             let response = match may_remove_pin {
-                true => kubo.send_recorded(cid, post).await,
+                true => kubo.send_recorded(("pin/add", cid), post).await,
                 false => post.await,
             };
             has_arrived.store(is_answered(&response), Ordering::Relaxed);

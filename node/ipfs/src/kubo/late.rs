@@ -24,10 +24,10 @@ use std::{
 use ipfs_cluster_protocol::{
     api::failure::UNRECORDED,
     content::{
-        Block, DAG_PB,
+        Block, DAG_PB, RAW,
         hash::{HashFunction, IDENTITY, build_cid, inline_data},
     },
-    id::Cid,
+    id::{Cid, WideCid},
     pin::PinMode,
 };
 use ipfs_cluster_runtime::{
@@ -88,8 +88,8 @@ struct State {
     /// Number of running requests of each CID.
     running: BTreeMap<Cid, usize>,
     unanswered: BTreeMap<Cid, Unanswered>,
-    /// Whether Kubo has yet to respond after such a request.
-    is_silent: bool,
+    /// Commands to which Kubo has yet to respond after such a request.
+    silent: BTreeSet<&'static str>,
     /// Whether the file was missing at the start, until [`Kubo::remember_guards`].
     is_forgetful: bool,
     /// Whether the log has reported that [`STOPPED_NAME`] cannot be removed.
@@ -215,6 +215,7 @@ impl State {
 struct Running<'a> {
     requests: &'a LateRequests,
     cid: Cid,
+    command: &'static str,
     may_arrive: bool,
 }
 
@@ -227,7 +228,7 @@ impl Drop for Running<'_> {
         }
         if self.may_arrive {
             state.add_unanswered(self.cid, Guards::default());
-            state.is_silent = true;
+            state.silent.insert(self.command);
         }
     }
 }
@@ -360,22 +361,24 @@ impl Kubo {
     /// Runs a request that can remove the pin of a CID, or add its guard.
     pub(super) async fn send_recorded<T>(
         &self,
-        cid: Cid,
+        (command, cid): (&'static str, Cid),
         request: impl Future<Output = Result<T, IpfsError>>,
     ) -> Result<T, IpfsError> {
         let Some(requests) = &self.late else {
             return request.await;
         };
-        // Otherwise an outage would add the CID of each attempt.
-        if requests.state.lock().is_silent {
-            self.pin_name(cid, PinMode::Recursive, false).await?;
-            requests.state.lock().is_silent = false;
+        // Otherwise an outage, or a proxy that forbids the command, would add the CID of each attempt.
+        let is_silent = requests.state.lock().silent.contains(command);
+        if is_silent && requests.unanswered(cid).is_none() {
+            self.probe(command).await?;
+            requests.state.lock().silent.remove(command);
         }
         requests.check_stopped().await;
         requests.state.lock().begin(cid)?;
         let mut running = Running {
             requests,
             cid,
+            command,
             may_arrive: false,
         };
         requests.save().await?;
@@ -386,6 +389,19 @@ impl Kubo {
         // A CID that stays in the file only causes a needless guard.
         let _ = requests.save().await;
         response
+    }
+
+    /// Fails unless Kubo responds to a command for a block that no one has.
+    async fn probe(&self, command: &str) -> Result<(), IpfsError> {
+        let hash = HashFunction::SHA2_256.digest(&rand::random::<[u8; 32]>());
+        let command = Command::new(command)
+            .with_argument("arg", Cid(WideCid::new_v1(RAW, hash)))
+            .with_argument("offline", true);
+        let response = self.rpc.post(command, self.timeouts.request).await;
+        match is_answered(&response) {
+            true => Ok(()),
+            false => response.map(drop),
+        }
     }
 
     /// Returns the requests, if one for this CID has got no response.
@@ -465,7 +481,10 @@ impl Kubo {
             }
         }
         for form in &forms {
-            match self.send_recorded(cid, self.put_pinned(form)).await {
+            match self
+                .send_recorded(("block/put", cid), self.put_pinned(form))
+                .await
+            {
                 Err(IpfsError::Rejected(error)) => refusal = refusal.or(Some(error)),
                 put => return put.map(|()| None),
             }
@@ -555,11 +574,6 @@ impl Kubo {
 
 #[cfg(test)]
 mod tests {
-    use ipfs_cluster_protocol::{
-        content::{RAW, hash::HashFunction},
-        id::WideCid,
-    };
-
     use super::*;
 
     #[tokio::test]

@@ -279,7 +279,7 @@ impl IpfsNode for Kubo {
         self.wait_for_abandoned(cid).await?;
         let command = Command::new("pin/rm").with_argument("arg", cid);
         let request = self.rpc.post_json(command, self.timeouts.unpin);
-        let _: de::IgnoredAny = self.send_recorded(cid, request).await?;
+        let _: de::IgnoredAny = self.send_recorded(("pin/rm", cid), request).await?;
         self.end_guard(cid).await;
         Ok(())
     }

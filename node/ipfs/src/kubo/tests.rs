@@ -205,8 +205,11 @@ async fn damaged_request_file_is_refused() {
 
 #[tokio::test]
 async fn outage_records_only_its_first_request() {
-    for status in [502, 429] {
-        let server = ScriptedServer::new(move |_| plain(status, ""));
+    for status in [502, 403] {
+        let server = ScriptedServer::new(move |got| match command(&got.target) {
+            "pin/rm" => plain(status, ""),
+            _ => plain(500, r#"{"Message":"not pinned"}"#),
+        });
         let (dir, env) = (tempfile::tempdir().unwrap(), real::env());
         let node = kubo(&server)
             .with_request_file(dir.path(), &env)

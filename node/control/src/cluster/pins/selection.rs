@@ -271,7 +271,7 @@ impl Search {
         }
         if let Some(class) = self.list.conditions.replicas {
             let mut pins = self.replicas.class_in_segment(class, segment);
-            for column in self.status_view.peers.iter().filter(|it| it.is_silent) {
+            for column in self.status_view.members().filter(|it| it.is_silent) {
                 pins |= held_by(column.member_no)?;
             }
             sets.push(pins);
@@ -351,13 +351,25 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the view for a page. For a selection by class, first brings the classes up to date.
-    async fn list_view(&self, list: &PinList, local: bool) -> Result<StatusView, ClusterError> {
-        if list.conditions.replicas.is_some() {
+    /// Returns the view for a page. Before the first one, asks the quiet members and counts, as far as the list needs it.
+    async fn list_view(
+        &self,
+        list: &PinList,
+        from: &ListPosition,
+        shows_status: bool,
+    ) -> Result<StatusView, ClusterError> {
+        let is_first = match from {
+            ListPosition::Pin(seq) => *seq == list.order.first_position(),
+            ListPosition::Name(key) => key.is_none(),
+        };
+        let has_class = list.conditions.replicas.is_some();
+        if is_first && (has_class || shows_status && !list.local) {
             self.probe_quiet_members().await;
+        }
+        if is_first && has_class {
             self.0.replica_counter.count_recent_pins().await;
         }
-        self.status_view(local).await
+        self.status_view(shows_status && list.local).await
     }
 
     /// Returns a page of a list, with the pins as they are in the state.
@@ -367,7 +379,7 @@ impl Cluster {
         from: ListPosition,
         limit: usize,
     ) -> Result<ListPage<Pin>, ClusterError> {
-        let status_view = Arc::new(self.list_view(list, false).await?);
+        let status_view = Arc::new(self.list_view(list, &from, false).await?);
         let page = self.list_page((list, ""), status_view, from, limit, |seen| Some(seen.pin));
         let mut page = page.await?;
         if list.conditions.replicas.is_some() {
@@ -417,13 +429,10 @@ impl Cluster {
         from: ListPosition,
         limit: usize,
     ) -> Result<ListPage<ListedPin>, ClusterError> {
-        if !list.local {
-            self.probe_quiet_members().await;
-        }
         let status_view = Arc::new(StatusView {
             shows_sharded: true,
             shows_last_error: list.conditions.failing,
-            ..self.list_view(list, list.local).await?
+            ..self.list_view(list, &from, true).await?
         });
         let replicas = &self.0.replicas;
         let view = status_view.clone();

@@ -162,6 +162,8 @@ impl Cluster {
 #[derive(Debug, Clone)]
 pub(crate) struct StatusView {
     pub(crate) peers: Vec<PeerColumn>,
+    /// Other members. They count for the class of a pin.
+    pub(crate) hidden: Vec<PeerColumn>,
     /// Whether the request is only about this peer.
     pub(crate) local_only: bool,
     /// Whether the root of a sharded DAG has the status `sharded` instead of `remote`. Like in Go
@@ -200,10 +202,7 @@ impl StatusView {
     fn new(members: Vec<Member>, cluster: &Cluster, local: Option<&PeerId>) -> Self {
         let monitor = &cluster.0.monitor;
         let silent = monitor.expired_pings();
-        let members = members
-            .into_iter()
-            .filter(|m| local.is_none_or(|local| *local == m.peer));
-        let peers = members.map(|member| PeerColumn {
+        let columns = members.into_iter().map(|member| PeerColumn {
             member_no: member.number,
             ipfs_id: monitor
                 .last_ping(&member.peer)
@@ -216,8 +215,10 @@ impl StatusView {
             name: member.name,
             peer: member.peer,
         });
+        let (peers, hidden) = columns.partition(|it| local.is_none_or(|local| *local == it.peer));
         Self {
-            peers: peers.collect(),
+            peers,
+            hidden,
             local_only: local.is_some(),
             shows_sharded: local.is_some(),
             shows_last_error: false,

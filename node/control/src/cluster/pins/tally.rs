@@ -37,23 +37,27 @@ impl PeerColumn {
 }
 
 impl StatusView {
-    fn holders<'a>(&'a self, pin: &'a Pin) -> impl Iterator<Item = &'a PeerColumn> {
-        self.peers.iter().filter(|it| pin.is_held_by(&it.peer))
+    pub(super) fn members(&self) -> impl Iterator<Item = &PeerColumn> {
+        self.peers.iter().chain(&self.hidden)
     }
 
-    /// Returns the copies of a pin. The view must have all members.
+    fn holders<'a>(&'a self, pin: &'a Pin) -> impl Iterator<Item = &'a PeerColumn> {
+        self.members().filter(|it| pin.is_held_by(&it.peer))
+    }
+
+    /// Returns the copies of a pin.
     pub(crate) fn tally(&self, pin: &Pin, tables: &StatusTables, index: &ReplicaIndex) -> Tally {
         let holders: Vec<_> =
             tables.read(|tables| self.holders(pin).map(|it| it.holder(pin, tables)).collect());
         Tally {
             has_lost_holder: has_lost_holder(pin),
             was_lost: index.is_lost(pin.seq),
-            ..Tally::new(pin.spec.holders(), self.peers.len(), holders)
+            ..Tally::new(pin.spec.holders(), self.members().count(), holders)
         }
     }
 
     /// Returns the class of a pin in a list. The index counts the copies of a silent holder until its ping expires.
-    pub(super) fn class(
+    pub(crate) fn class(
         &self,
         pin: &Pin,
         tables: &StatusTables,

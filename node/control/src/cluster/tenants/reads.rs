@@ -253,9 +253,9 @@ impl Cluster {
                 .peer
                 .as_ref()
                 .is_none_or(|peer| pin.is_held_by(peer))
-            && conditions
-                .replicas
-                .is_none_or(|class| self.0.replicas.class_of(pin.seq) == Some(class))
+            && conditions.replicas.is_none_or(|class| {
+                view.class(pin, &self.0.tables, &self.0.replicas) == Some(class)
+            })
             && (!conditions.failing || is_failing())
     }
 

@@ -155,6 +155,7 @@ impl World {
         let peers = shown.filter(|shown| !local || shown.peer == peer(1));
         StatusView {
             peers: peers.collect(),
+            hidden: Vec::new(),
             local_only: local,
             shows_sharded: true,
             shows_last_error: false,

@@ -150,7 +150,6 @@ impl<'a> Pins<'a> {
             checked_damage: 0,
             collection: Collection::default(),
         };
-        pins.remember_guards().await?;
         pins.forget_missing().await?;
         Ok(pins)
     }

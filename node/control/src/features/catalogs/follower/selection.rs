@@ -155,7 +155,25 @@ impl Inventory {
                 inventory.owned.insert(rank, Owned::default());
             }
         }
+        inventory.remember_guards(shared).await?;
         Ok((inventory, corrections))
+    }
+
+    /// Lets the owned pins outlast a loss of the file with their guards.
+    async fn remember_guards(&self, shared: &Shared) -> Result<(), FollowError> {
+        let super::Node::Kubo(kubo) = &shared.node else {
+            return Ok(());
+        };
+        let mut missing = Vec::new();
+        for rank in self.owned.keys() {
+            if !self.present.contains_key(rank)
+                && let Some(OwnedPin { entry, .. }) = super::fetch::owned_pin(shared, rank).await?
+            {
+                missing.push((entry.cid, entry.mode));
+            }
+        }
+        kubo.remember_guards(&missing).await;
+        Ok(())
     }
 
     async fn read_owned(&mut self, shared: &Shared) -> Result<Vec<Change>, FollowError> {

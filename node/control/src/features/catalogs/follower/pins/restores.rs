@@ -8,30 +8,13 @@ use tokio::time::Instant;
 
 use super::Pins;
 use crate::features::catalogs::follower::{
-    FollowError, Node,
+    FollowError,
     fetch::{Fetch, Signals, owned_pin},
     selection::{Progress, Rank, node_error},
     store::OwnedPin,
 };
 
 impl Pins<'_> {
-    /// Lets the owned pins outlast a loss of the file with their guards.
-    pub(super) async fn remember_guards(&self) -> Result<(), FollowError> {
-        let Node::Kubo(kubo) = &self.shared.node else {
-            return Ok(());
-        };
-        let mut missing = Vec::new();
-        for rank in self.inventory.owned.keys() {
-            if !self.inventory.present.contains_key(rank)
-                && let Some(OwnedPin { entry, .. }) = owned_pin(self.shared, rank).await?
-            {
-                missing.push((entry.cid, entry.mode));
-            }
-        }
-        kubo.remember_guards(&missing).await;
-        Ok(())
-    }
-
     /// Starts the restores, and ends the guards in time.
     pub(super) async fn update_guards(&mut self) -> Result<(), FollowError> {
         if Instant::now() < self.guards_due_at {
