@@ -291,18 +291,10 @@ pub(crate) fn follower_guards_its_pins() {
         follower.until_status("0 of 0 pins selected").await;
         cluster.peers[0].kill();
         follower.kill();
-        for has_file in [true, false] {
-            kubo.run(&["pin", "rm", &cid]);
-            if !has_file {
-                std::fs::remove_file(follower.dir().join("kubo-requests")).unwrap();
-            }
-            follower.start(&[]);
-            assert_survives(&kubo, &cid).await;
-            follower.until_status("1 kept").await;
-            if has_file {
-                follower.kill();
-            }
-        }
+        kubo.run(&["pin", "rm", &cid]);
+        follower.start(&[]);
+        assert_survives(&kubo, &cid).await;
+        follower.until_status("1 kept").await;
 
         relay.refuse(Some(GUARDS));
         let pins = kubo.run(&["pin", "ls", "--quiet", "--type=recursive"]);
@@ -316,5 +308,14 @@ pub(crate) fn follower_guards_its_pins() {
         assert_eq!(follower.pins("failed"), [cid.as_str()]);
         kubo.run(&["pin", "rm", &cid]);
         wait_for_pin(&kubo, &cid).await;
+
+        relay.refuse(None);
+        follower.until_status("1 kept").await;
+        follower.kill();
+        kubo.run(&["pin", "rm", &cid]);
+        std::fs::remove_file(follower.dir().join("kubo-requests")).unwrap();
+        std::fs::write(follower.dir().join("proxy-stopped"), "").unwrap();
+        follower.start(&[]);
+        assert_survives(&kubo, &cid).await;
     });
 }

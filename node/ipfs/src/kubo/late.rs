@@ -10,6 +10,8 @@
 //! ends only while Kubo has its pin. A request that the file cannot take is not sent. If Kubo refuses a guard, queries still
 //! show the pin, so that it can be removed, and [`crate::IpfsNode::check_guard`] fails.
 
+mod guards;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -23,10 +25,7 @@ use std::{
 
 use ipfs_cluster_protocol::{
     api::failure::UNRECORDED,
-    content::{
-        Block, DAG_PB, RAW,
-        hash::{HashFunction, IDENTITY, build_cid, inline_data},
-    },
+    content::{RAW, hash::HashFunction},
     id::{Cid, WideCid},
     pin::PinMode,
 };
@@ -35,12 +34,11 @@ use ipfs_cluster_runtime::{
     saved_file::SavedFile,
 };
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize, de};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{
     Kubo,
-    collection::directory_of,
     rpc::{Command, is_answered},
 };
 use crate::IpfsError;
@@ -50,6 +48,8 @@ use crate::IpfsError;
 pub const FILE_NAME: &str = "kubo-requests";
 /// Name of the file in the same directory that the operator creates while no proxy runs.
 const STOPPED_NAME: &str = "proxy-stopped";
+/// Name of the empty file in the same directory that reveals a loss of the requests.
+const USED_NAME: &str = "kubo-requests.used";
 /// Time after which the log names an unwanted pin. Its unpin may wait in a queue.
 const UNWANTED_REPORT_DELAY: Duration = Duration::from_secs(3600);
 /// Maximum number of CIDs without a response. An outage adds one for each concurrent pin.
@@ -90,8 +90,10 @@ struct State {
     unanswered: BTreeMap<Cid, Unanswered>,
     /// Commands to which Kubo has yet to respond after such a request.
     silent: BTreeSet<&'static str>,
-    /// Whether the file was missing at the start, until [`Kubo::remember_guards`].
+    /// Whether the file was lost at the start, until [`Kubo::remember_guards`].
     is_forgetful: bool,
+    /// Whether [`USED_NAME`] exists.
+    is_used: bool,
     /// Whether the log has reported that [`STOPPED_NAME`] cannot be removed.
     has_reported_stopped: bool,
 }
@@ -134,21 +136,6 @@ struct Guard {
     mode: PinMode,
     /// Gives each guard its own CID, so that a late removal hits no newer one.
     nonce: u64,
-}
-
-impl Guard {
-    /// Returns the forms of the guard. Each of them suffices.
-    ///
-    /// The second one has an inline CID, which not all nodes accept. It needs no block, so a full disk refuses it only
-    /// when it also refuses an unpin.
-    fn forms(self, cid: Cid) -> Vec<Block> {
-        let prefix = format!("ipfs-cluster-guard-{:x}-", self.nonce);
-        let hashed = directory_of(&[(cid, self.mode)], &prefix);
-        let data = hashed.data.clone();
-        let inline = build_cid(1, DAG_PB, IDENTITY, data.len(), &data);
-        let inline = inline.map(|cid| Block { cid, data });
-        std::iter::once(hashed).chain(inline).collect()
-    }
 }
 
 impl State {
@@ -249,13 +236,23 @@ impl LateRequests {
         for (cid, guards) in &mut saved {
             guards.checksum = Some(guards.checksum_with(*cid));
         }
+        let has_requests = !saved.is_empty();
         match self.needs_write.swap(false, Ordering::Relaxed) {
             true => file.write(saved).await,
             false => drop(file.save(saved).await),
         }
-        file.is_saved().then_some(()).ok_or_else(|| {
-            IpfsError::Rejected(format!("{UNRECORDED}; the log has its path and the cause"))
-        })
+        if !file.is_saved() {
+            let text = format!("{UNRECORDED}; the log has its path and the cause");
+            return Err(IpfsError::Rejected(text));
+        }
+        if has_requests && !self.state.lock().is_used {
+            let (disk, path) = (self.disk.clone(), self.dir.join(USED_NAME));
+            let written = self.executor.run(move || disk.write_atomic(&path, &[]));
+            let written = written.await.map_err(io::Error::from).flatten();
+            written.map_err(|error| IpfsError::Rejected(format!("{UNRECORDED}.used: {error}")))?;
+            self.state.lock().is_used = true;
+        }
+        Ok(())
     }
 
     /// Lets the next save find out whether the file is writable.
@@ -302,24 +299,32 @@ impl Kubo {
     pub async fn with_request_file(self, dir: &Path, env: &Env) -> io::Result<Self> {
         let path = dir.join(FILE_NAME);
         let (file, saved) = SavedFile::<Vec<_>>::try_open(path.clone(), FILE_NAME, env).await;
-        let is_whole =
-            |(cid, it): &(Cid, Guards)| it.checksum.is_none_or(|sum| sum == it.checksum_with(*cid));
-        let saved = saved.and_then(|saved| match saved.iter().all(is_whole) {
-            true => Ok(saved),
-            false => Err(io::Error::other("wrong checksum")),
-        });
-        let saved = saved.map_err(|error| {
-            io::Error::other(format!(
-                "failed to read {}: {error}; if it is damaged, restart each proxy before Kubo, and then remove the file",
-                path.display()
-            ))
-        })?;
         let (disk, executor) = (
             env.disk.clone(),
             env.executors.serial_executor(STOPPED_NAME),
         );
+        let paths = [FILE_NAME, USED_NAME, STOPPED_NAME].map(|name| dir.join(name));
+        let found = executor.run(move || paths.map(|path| disk.exists(&path)));
+        let [exists, is_used, has_stopped] = found.await?;
+        let is_whole =
+            |(cid, it): &(Cid, Guards)| it.checksum.is_none_or(|sum| sum == it.checksum_with(*cid));
+        let saved = saved.and_then(|saved| match saved.iter().all(is_whole) {
+            false => Err(io::Error::other("wrong checksum")),
+            true if is_used && !exists => Err(io::Error::other("the file is missing")),
+            true => Ok(saved),
+        });
+        let is_lost = saved.is_err();
+        let saved = saved.or_else(|error| match has_stopped {
+            true => Ok(Vec::new()),
+            false => Err(io::Error::other(format!(
+                "failed to read {}: {error}; to continue without it, {}",
+                path.display(),
+                end_guards()
+            ))),
+        })?;
         let mut state = State {
-            is_forgetful: !executor.run(move || disk.exists(&path)).await?,
+            is_forgetful: is_lost,
+            is_used,
             ..State::default()
         };
         for (cid, guards) in saved {
@@ -328,7 +333,7 @@ impl Kubo {
         let late = Some(Arc::new(LateRequests {
             state: state.into(),
             file: file.into(),
-            needs_write: false.into(),
+            needs_write: is_lost.into(),
             turn: ().into(),
             dir: dir.to_owned(),
             disk: env.disk.clone(),
@@ -337,7 +342,7 @@ impl Kubo {
         Ok(Self { late, ..self })
     }
 
-    /// Takes the owned pins that Kubo lacks at the start. If the file was missing, a late request may have removed them
+    /// Takes the owned pins that Kubo lacks at the start. If the file was lost, a late request may have removed them
     /// while a forgotten guard kept their blocks, so they count as guarded.
     #[doc(hidden)]
     pub async fn remember_guards(&self, missing: &[(Cid, PinMode)]) {
@@ -414,161 +419,6 @@ impl Kubo {
     pub(super) fn unanswered_cids(&self) -> Vec<Cid> {
         let cids = |late: &LateRequests| late.state.lock().unanswered.keys().copied().collect();
         self.late.as_deref().map_or_else(Vec::new, cids)
-    }
-
-    /// Returns the mode of the current guard of a pin. Kubo may have refused that guard.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn guarded_mode(&self, cid: Cid) -> Option<PinMode> {
-        let guard = self.late.as_ref()?.unanswered(cid)?.guards.current?;
-        Some(guard.mode)
-    }
-
-    /// Returns the CIDs of the guards that may exist.
-    pub(super) fn guard_pins(&self) -> BTreeSet<Cid> {
-        let mut pins = BTreeSet::new();
-        if let Some(late) = &self.late {
-            for (cid, Unanswered { guards, .. }) in &late.state.lock().unanswered {
-                let guards = guards.current.iter().chain(&guards.ended);
-                let forms = guards.flat_map(|guard| guard.forms(*cid));
-                pins.extend(forms.map(|form| form.cid));
-            }
-        }
-        pins
-    }
-
-    /// Returns the mode of a pin, after adding its guard if it needs one.
-    pub(super) async fn guarded_pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
-        let found = self.stored_pin_mode(cid).await?;
-        let Some((mode, late)) = found.zip(self.late_requests(cid)) else {
-            return Ok(found);
-        };
-        let _turn = late.turn.lock().await;
-        let Some(request) = late.unanswered(cid).filter(|it| it.may_arrive) else {
-            return Ok(found);
-        };
-        let guard = request
-            .guards
-            .current
-            .filter(|guard| guard.mode.covers(mode));
-        let guard = guard.unwrap_or_else(|| {
-            let nonce = rand::random();
-            late.state
-                .lock()
-                .replace_guard(cid, Some(Guard { mode, nonce }));
-            Guard { mode, nonce }
-        });
-        let refusal = self.add_guard(cid, guard).await?;
-        late.state.lock().set_refusal(cid, refusal);
-        // The request may have arrived before the guard.
-        self.stored_pin_mode(cid).await
-    }
-
-    /// Returns whether Kubo has a form of a guard. A node that refuses inline CIDs lacks that form.
-    async fn has_form(&self, form: Cid) -> Result<bool, IpfsError> {
-        match self.pin_name(form, PinMode::Recursive, false).await {
-            Err(IpfsError::Rejected(_)) if inline_data(&form).is_some() => Ok(false),
-            stored => Ok(stored?.is_some()),
-        }
-    }
-
-    /// Makes sure that Kubo has one form of a guard. Returns its first error if it refuses all of them.
-    async fn add_guard(&self, cid: Cid, guard: Guard) -> Result<Option<String>, IpfsError> {
-        let (forms, mut refusal) = (guard.forms(cid), None);
-        for form in &forms {
-            if self.has_form(form.cid).await? {
-                return Ok(None);
-            }
-        }
-        for form in &forms {
-            match self
-                .send_recorded(("block/put", cid), self.put_pinned(form))
-                .await
-            {
-                Err(IpfsError::Rejected(error)) => refusal = refusal.or(Some(error)),
-                put => return put.map(|()| None),
-            }
-        }
-        Ok(refusal)
-    }
-
-    /// Implements [`crate::IpfsNode::check_guard`].
-    pub(super) fn guard_refusal(&self, cid: Cid) -> Option<IpfsError> {
-        let request = self.late.as_ref()?.unanswered(cid);
-        let refusal = request.filter(|it| it.may_arrive)?.refusal?;
-        Some(IpfsError::Rejected(format!(
-            "failed to guard the pin against a late request: {refusal}"
-        )))
-    }
-
-    /// Ends the guard of an unpinned CID.
-    pub(super) async fn end_guard(&self, cid: Cid) {
-        if let Some(late) = self.late_requests(cid) {
-            let _turn = late.turn.lock().await;
-            late.state.lock().replace_guard(cid, None);
-            self.remove_ended_guards(late, cid).await;
-        }
-    }
-
-    /// Implements [`crate::IpfsNode::update_guard`].
-    pub(super) async fn follow_guard(
-        &self,
-        cid: Cid,
-        wanted: impl Future<Output = Result<Option<PinMode>, IpfsError>>,
-    ) -> Result<bool, IpfsError> {
-        let Some(late) = self.late_requests(cid) else {
-            return Ok(true);
-        };
-        late.check_stopped().await;
-        self.guarded_pin_mode(cid).await?;
-        let _turn = late.turn.lock().await;
-        let has_arrived = || late.unanswered(cid).is_some_and(|it| !it.may_arrive);
-        let had_arrived = has_arrived();
-        let found = self.stored_pin_mode(cid).await?;
-        if found.is_none() {
-            late.state.lock().set_refusal(cid, None);
-        }
-        let wanted = wanted.await?;
-        let is_kept = wanted.is_none_or(|wanted| found.is_some_and(|mode| mode.covers(wanted)));
-        let ends = (is_kept || self.guarded_mode(cid).is_none()) && had_arrived && has_arrived();
-        if ends || wanted.is_none() && found.is_none() {
-            late.state.lock().replace_guard(cid, None);
-        }
-        if wanted.is_none() && found.is_some() && late.state.lock().take_report(cid) {
-            // Such a pin may also belong to a user of Kubo.
-            let hint = "unless it is your own pin, remove it with `ipfs pin rm` on Kubo";
-            tracing::warn!(%cid, hint, "late request may have left pin in Kubo");
-        }
-        // The CID stays until its guard is gone, so that a failed removal is repeated.
-        if self.remove_ended_guards(late, cid).await && ends && has_arrived() {
-            late.state.lock().unanswered.remove(&cid);
-            let _ = late.save().await;
-        }
-        Ok(is_kept && (wanted.is_none() || self.guard_refusal(cid).is_none()))
-    }
-
-    /// Returns whether all of them are gone.
-    async fn remove_ended_guards(&self, late: &LateRequests, cid: Cid) -> bool {
-        // After a restart, they must not be used again.
-        if late.save().await.is_err() {
-            return false;
-        }
-        let ended = late.unanswered(cid).map(|it| it.guards.ended);
-        for form in ended.iter().flatten().flat_map(|guard| guard.forms(cid)) {
-            let command = Command::new("pin/rm").with_argument("arg", form.cid);
-            let removal = self
-                .rpc
-                .post_json::<de::IgnoredAny>(command, self.timeouts.request);
-            match removal.await {
-                Ok(_) | Err(IpfsError::NotPinned) => {}
-                Err(IpfsError::Rejected(_)) if self.has_form(form.cid).await == Ok(false) => {}
-                Err(error) => {
-                    tracing::debug!(%cid, %error, "failed to remove guard of pin");
-                    return false;
-                }
-            }
-        }
-        true
     }
 }
 

@@ -193,14 +193,9 @@ async fn damaged_request_file_is_refused() {
             assert_eq!(node.guarded_cids(), [root], "bit {bit}");
         }
     }
-    std::fs::write(path, "").unwrap();
+    std::fs::remove_file(path).unwrap();
     let damaged = kubo(&server).with_request_file(dir.path(), &env).await;
-    assert!(
-        damaged
-            .unwrap_err()
-            .to_string()
-            .contains("restart each proxy")
-    );
+    assert!(damaged.unwrap_err().to_string().contains("stop each proxy"));
 }
 
 #[tokio::test]
