@@ -244,6 +244,8 @@ pub(crate) fn guard_without_space_for_a_block() {
             Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &relay.address)).await;
         let peer = &cluster.peers[0];
         let cid = http::add(peer.rest_port(), "", &random_bytes(400_000)).await;
+        let list = || kubo.run(&["pin", "ls", "--quiet", "--type=recursive"]);
+        let unguarded = list().lines().count();
         relay.refuse(Some(HASHED_GUARDS));
         assert_eq!(peer.ctl(&["pin", "rm", "--no-status", &cid]).0, 0);
         let request = relay.request().await;
@@ -259,8 +261,9 @@ pub(crate) fn guard_without_space_for_a_block() {
         assert_survives(&kubo, &cid).await;
         std::fs::write(cluster.peers[0].dir.join("proxy-stopped"), "").unwrap();
         wait_until("end of guard", Duration::from_secs(60), || {
-            let pins = kubo.run(&["pin", "ls", "--quiet", "--type=recursive"]);
-            ready((pins.trim() == cid).then_some(()).ok_or(pins))
+            let pins = list();
+            let has_ended = pins.lines().count() == unguarded && pins.contains(&cid);
+            ready(has_ended.then_some(()).ok_or(pins))
         })
         .await;
     });
