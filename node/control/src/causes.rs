@@ -50,7 +50,7 @@ pub(crate) fn with_doubt(message: &str, peer_name: &str) -> String {
 /// State of a pin that had a copy, and has none now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Loss {
-    /// A holder fails to write the pin, and may have all of its blocks.
+    /// A disk or a proxy keeps a holder from making the pin. It may have all of the blocks.
     Unconfirmed,
     Lost,
 }
@@ -58,7 +58,10 @@ pub(crate) enum Loss {
 impl Loss {
     /// Judges a pin by the errors of its holders.
     pub(crate) fn of<'a>(failures: impl IntoIterator<Item = &'a PinFailure>) -> Self {
-        match failures.into_iter().any(PinFailure::is_of_disk) {
+        match failures
+            .into_iter()
+            .any(|it| it.is_of_disk() || it.is_of_proxy())
+        {
             true => Self::Unconfirmed,
             false => Self::Lost,
         }
@@ -136,6 +139,11 @@ pub(crate) fn check_disks(peers: &str) -> String {
     format!("check the free space, the mount and the permissions of the disks of {peers}")
 }
 
+/// Returns the next step if a request may not have reached the IPFS node.
+fn check_proxies(peers: &str) -> String {
+    format!("check that Kubo runs on {peers}, and that each proxy before it allows this request")
+}
+
 /// Returns the next step for the pins that the repair cannot place.
 pub(crate) fn place_stuck_pins() -> String {
     let step = make_room(Unplaced::Any);
@@ -195,6 +203,7 @@ pub(crate) fn step_for_failure(failure: &PinFailure, peers: &str) -> Option<Step
              rm PATH",
         ),
         _ if failure.is_of_disk() => check_disks(peers).into(),
+        _ if failure.is_of_proxy() => check_proxies(peers).into(),
         PinFailure::Stalled { .. } | PinFailure::Other(_) => return None,
     })
 }

@@ -22,6 +22,9 @@ pub const STORE_DISK_FULL: &str = "the disk of the IPFS store is full";
 /// Start of the error if a client of Kubo cannot record a request.
 #[doc(hidden)]
 pub const UNRECORDED: &str = "failed to write the file kubo-requests";
+/// Start of the error for a response that may come from a proxy before Kubo.
+#[doc(hidden)]
+pub const NOT_FROM_NODE: &str = "IPFS request failed (is it running?)";
 
 const TOO_LARGE: &str = "content is larger than max-size";
 const STALLED: &str = "no progress for ";
@@ -106,6 +109,13 @@ impl PinFailure {
     #[must_use]
     pub fn is_of_disk(&self) -> bool {
         matches!(self, Self::Other(text) if DISK_FAULTS.iter().any(|part| text.contains(part)))
+    }
+
+    /// Returns whether a request may not have reached the IPFS node, which may then have all blocks of the pin.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_proxy(&self) -> bool {
+        matches!(self, Self::Other(text) if text.contains(NOT_FROM_NODE))
     }
 
     /// Returns whether the content exceeds a limit that applies on all peers.

@@ -396,7 +396,7 @@ pub enum ProblemCode {
     RepairPaused,
     /// The clock of a peer is wrong.
     ClockOff,
-    /// The last attempt to pin content failed.
+    /// The last attempt to pin or to unpin content failed.
     PinsFailing,
     /// The content of a website is not pinned, or denied.
     SiteUnpinned,

@@ -120,8 +120,14 @@ fn root_with_lost_shard_is_lost() {
         assert!(explained.contains("shard=true"), "{explained}");
         overview_with(peer, "shard=true").await;
         let pins = &get(peer, "/overview").await["pins"];
-        let listed = peer.ctl(&["pin", "ls", "-q", "--replicas", "replicated"]).1;
-        assert_eq!(pins["replicated"], listed.lines().count(), "{pins}");
+        let parts = |class| peer.ctl(&["pin", "ls", "--replicas", class]).1;
+        let (whole, lost) = (parts("replicated"), parts("unavailable"));
+        assert!(
+            lost.contains(root) && whole.lines().all(|line| line.contains("SHARD-PIN")),
+            "{whole}{lost}"
+        );
+        // The list of the shards is whole itself.
+        assert_eq!(pins["replicated"], whole.lines().count() + 1, "{pins}");
     });
 }
 

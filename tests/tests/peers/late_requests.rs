@@ -220,6 +220,9 @@ pub(crate) fn pin_without_guard_is_no_copy() {
         run(&cluster, "rm", "--no-status");
         let failed = ["status", "--filter", "unpin_error"];
         cluster.peers[0].wait_for_ctl(&failed, &cid).await;
+        cluster.peers[0]
+            .wait_for_ctl(&["overview"], "fails to unpin 1 pin")
+            .await;
         let (_, _, note) = cluster.peers[0].ctl(&["status", "--failing"]);
         assert!(note.contains(&format!("fails to unpin {cid}")), "{note}");
 

@@ -211,8 +211,12 @@ impl<'a> TablesView<'a> {
     /// Returns the number of pins whose content the IPFS node of a peer lost.
     #[must_use]
     pub fn lost_pins(&self, peer: &PeerId) -> u64 {
+        self.pins_with_phase(peer, PinPhase::UnexpectedlyUnpinned)
+    }
+
+    pub(crate) fn pins_with_phase(&self, peer: &PeerId, phase: PinPhase) -> u64 {
         let counts = self.table(peer).map(|table| table.phases().counts());
-        counts.map_or(0, |counts| counts.get(PinPhase::UnexpectedlyUnpinned))
+        counts.map_or(0, |counts| counts.get(phase))
     }
 
     /// Returns the phase of a pin on a peer. `rev` is the last change of the pin. Returns `None` if

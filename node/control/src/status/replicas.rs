@@ -349,6 +349,16 @@ impl ReplicaIndex {
         self.collect(|block| block.by_minimum.get(&0).cloned())
     }
 
+    /// Like [`Self::sharded_roots`], with the positions in a segment.
+    pub(crate) fn roots_in_segment(&self, segment: u64) -> RoaringBitmap {
+        let index = self.0.lock();
+        let roots = index
+            .blocks
+            .get(&segment)
+            .and_then(|block| block.by_minimum.get(&0));
+        roots.cloned().unwrap_or_default()
+    }
+
     fn collect(&self, select: impl Fn(&Block) -> Option<RoaringBitmap>) -> RoaringTreemap {
         let mut pins = RoaringTreemap::new();
         for (segment, block) in &self.0.lock().blocks {

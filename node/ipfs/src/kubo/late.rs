@@ -90,7 +90,7 @@ struct State {
     unanswered: BTreeMap<Cid, Unanswered>,
     /// Commands to which Kubo has yet to respond after such a request.
     silent: BTreeSet<&'static str>,
-    /// Whether the file was lost at the start, until [`Kubo::remember_guards`].
+    /// Whether the file was missing or damaged at the start, until [`Kubo::remember_guards`].
     is_forgetful: bool,
     /// Whether [`USED_NAME`] exists.
     is_used: bool,
@@ -315,7 +315,11 @@ impl Kubo {
         });
         let is_lost = saved.is_err();
         let saved = saved.or_else(|error| match has_stopped {
-            true => Ok(Vec::new()),
+            true => {
+                let hint = "its guards stay in Kubo until you unpin them";
+                tracing::warn!(path = %path.display(), %error, hint, "ignored unreadable file");
+                Ok(Vec::new())
+            }
             false => Err(io::Error::other(format!(
                 "failed to read {}: {error}; to continue without it, {}",
                 path.display(),
@@ -323,7 +327,7 @@ impl Kubo {
             ))),
         })?;
         let mut state = State {
-            is_forgetful: is_lost,
+            is_forgetful: is_lost || !exists,
             is_used,
             ..State::default()
         };
@@ -403,9 +407,11 @@ impl Kubo {
             .with_argument("arg", Cid(WideCid::new_v1(RAW, hash)))
             .with_argument("offline", true);
         let response = self.rpc.post(command, self.timeouts.request).await;
-        match is_answered(&response) {
-            true => Ok(()),
-            false => response.map(drop),
+        let note = "; this request with a random CID tests the command";
+        match (is_answered(&response), response) {
+            (false, Err(IpfsError::Rejected(text))) => Err(IpfsError::Rejected(text + note)),
+            (false, Err(IpfsError::Unreachable(text))) => Err(IpfsError::Unreachable(text + note)),
+            _ => Ok(()),
         }
     }
 

@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use futures::stream;
 use http::{HeaderMap, Request, StatusCode, header};
 use http_body_util::BodyExt;
-use ipfs_cluster_protocol::limits::JSON_BODY_BYTES_MAX;
+use ipfs_cluster_protocol::{api::failure::NOT_FROM_NODE, limits::JSON_BODY_BYTES_MAX};
 use ipfs_cluster_runtime::{
     http::{
         Body,
@@ -45,9 +45,6 @@ const QUERY_SAFE: &AsciiSet = &NON_ALPHANUMERIC
 /// Option that Kubo ignores, but shows in its list of requests. The RPC of the embedded node refuses unknown options,
 /// apart from those of the JavaScript client, such as this one.
 pub(super) const TAG_OPTION: &str = "search-params";
-
-/// Start of the error for a response that may come from a proxy.
-pub(super) const NOT_FROM_NODE: &str = "IPFS request failed (is it running?)";
 
 /// Command with its arguments, as in a URL after `/api/v0/`.
 #[derive(Debug, Clone)]

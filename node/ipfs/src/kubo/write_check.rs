@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ipfs_cluster_protocol::{
-    api::failure::PinFailure,
+    api::failure::{NOT_FROM_NODE, PinFailure},
     content::{Block, RAW, hash::HashFunction},
     id::{Cid, WideCid},
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Kubo, rpc::NOT_FROM_NODE};
+use super::Kubo;
 use crate::IpfsError;
 
 /// Interval between two checks while writes succeed.

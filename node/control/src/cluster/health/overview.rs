@@ -26,7 +26,7 @@ use ipfs_cluster_protocol::{
     },
     command::Maintenance,
     id::{PeerId, PinSeq, Rev},
-    pin::{PinSpec, PinType},
+    pin::{PinPhase, PinSpec, PinType},
     placement::Availability,
     rpc::{RpcRequest, RpcResponse},
     state::{Member, StateHeader, StateRead, query},
@@ -558,6 +558,10 @@ impl Cluster {
             store_fault: monitor.store_fault(&member.peer).map(|(fault, _)| fault),
             report: monitor.report_of(&member.peer),
             lost_pins: self.0.tables.read(|tables| tables.lost_pins(&member.peer)),
+            failed_unpins: self
+                .0
+                .tables
+                .read(|tables| tables.pins_with_phase(&member.peer, PinPhase::UnpinError)),
             lacks_status: self.0.tables.read(|tables| tables.as_of(&member.peer)) == Rev(0),
             storage: monitor.storage(&member.peer).filter(|_| is_up),
             clock_ahead_ms: clocks.get(&member.peer).copied().unwrap_or_default(),

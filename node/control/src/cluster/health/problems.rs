@@ -114,6 +114,8 @@ pub(super) struct MemberSituation {
     pub(super) certificate: Option<CertificateProblem>,
     /// Number of pins whose content the IPFS node lost and did not fetch again yet.
     pub(super) lost_pins: u64,
+    /// Number of pins whose last unpin failed.
+    pub(super) failed_unpins: u64,
     pub(super) verified: Option<LastVerified>,
     /// Whether the status table of the member is missing.
     pub(super) lacks_status: bool,
@@ -383,6 +385,7 @@ impl Detector<'_> {
             let cause = Finding::ipfs_unreachable(name, lasted, error);
             self.add(code, Severity::Warning, peer, since, cause);
         }
+        self.check_unpins(member);
         if member.lost_pins > 0 {
             let pins = pin_count(member.lost_pins);
             let mut message = format!("{name} lost content of {pins} and tries to fetch it again");

@@ -12,6 +12,7 @@ use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     api::{
+        overview::ReplicaClass,
         selection::{ListedPin, PinConditions, PinDetails, PinOwner, SelectionError},
         status::{PinTypeFilter, StatusFilter, TrackerStatus},
     },
@@ -88,10 +89,14 @@ impl ListPosition {
 }
 
 impl PinList {
-    /// Returns whether a sharded root has the wanted class. The replica index has each root as replicated.
-    fn selects_root(&self, worst: &WorstPart) -> bool {
-        let wanted = self.conditions.replicas;
-        wanted.is_none() || wanted == worst.class()
+    /// Returns whether a sharded root has the wanted class, which is that of its worst part. The list of the shards has
+    /// a class of its own, but does not pass for replicated without them.
+    fn selects_sharded(&self, is_list: bool, worst: &WorstPart) -> bool {
+        match self.conditions.replicas {
+            None => true,
+            Some(wanted) if is_list && wanted != ReplicaClass::Replicated => true,
+            wanted => wanted == worst.class(),
+        }
     }
 
     fn is_in_name_order(&self) -> bool {
@@ -222,9 +227,11 @@ impl Search {
             return Ok(is_named);
         }
         let class = || self.status_view.class(pin, &self.tables, &self.replicas);
-        if conditions
-            .replicas
-            .is_some_and(|wanted| class() != Some(wanted))
+        let is_root = shard_list(&pin.spec).is_some();
+        if !is_root
+            && conditions
+                .replicas
+                .is_some_and(|wanted| class() != Some(wanted))
         {
             return Ok(false);
         }
@@ -270,7 +277,8 @@ impl Search {
             sets.push(held_by(member)?);
         }
         if let Some(class) = self.list.conditions.replicas {
-            let mut pins = self.replicas.class_in_segment(class, segment);
+            let mut pins = self.replicas.class_in_segment(class, segment)
+                | self.replicas.roots_in_segment(segment);
             for column in self.status_view.members().filter(|it| it.is_silent) {
                 pins |= held_by(column.member_no)?;
             }
@@ -351,25 +359,15 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the view for a page. Before the first one, asks the quiet members and counts, as far as the list needs it.
-    async fn list_view(
-        &self,
-        list: &PinList,
-        from: &ListPosition,
-        shows_status: bool,
-    ) -> Result<StatusView, ClusterError> {
+    /// Counts the copies before the first page of a selection by class.
+    async fn count_for(&self, list: &PinList, from: &ListPosition) {
         let is_first = match from {
             ListPosition::Pin(seq) => *seq == list.order.first_position(),
             ListPosition::Name(key) => key.is_none(),
         };
-        let has_class = list.conditions.replicas.is_some();
-        if is_first && (has_class || shows_status && !list.local) {
-            self.probe_quiet_members().await;
-        }
-        if is_first && has_class {
+        if is_first && list.conditions.replicas.is_some() {
             self.0.replica_counter.count_recent_pins().await;
         }
-        self.status_view(shows_status && list.local).await
     }
 
     /// Returns a page of a list, with the pins as they are in the state.
@@ -379,15 +377,21 @@ impl Cluster {
         from: ListPosition,
         limit: usize,
     ) -> Result<ListPage<Pin>, ClusterError> {
-        let status_view = Arc::new(self.list_view(list, &from, false).await?);
+        if list.conditions.replicas.is_some() {
+            self.probe_quiet_members().await;
+        }
+        let status_view = Arc::new(self.status_view(false).await?);
         let page = self.list_page((list, ""), status_view, from, limit, |seen| Some(seen.pin));
         let mut page = page.await?;
         if list.conditions.replicas.is_some() {
-            let lists = page.items.iter().filter_map(|pin| shard_list(&pin.spec));
+            let lists = page.items.iter().filter_map(|pin| list_of_parts(&pin.spec));
             let worst = self.worst_parts(lists.collect()).await?;
-            let part = |pin: &Pin| worst.get(&shard_list(&pin.spec)?);
-            page.items
-                .retain(|pin| part(pin).is_none_or(|part| list.selects_root(part)));
+            page.items.retain(|pin| {
+                let part = list_of_parts(&pin.spec).and_then(|shards| worst.get_key_value(&shards));
+                part.is_none_or(|(shards, part)| {
+                    list.selects_sharded(*shards == pin.spec.cid, part)
+                })
+            });
         }
         Ok(page)
     }
@@ -429,10 +433,13 @@ impl Cluster {
         from: ListPosition,
         limit: usize,
     ) -> Result<ListPage<ListedPin>, ClusterError> {
+        if !list.local || details || list.conditions.replicas.is_some() {
+            self.probe_quiet_members().await;
+        }
         let status_view = Arc::new(StatusView {
             shows_sharded: true,
             shows_last_error: list.conditions.failing,
-            ..self.list_view(list, &from, true).await?
+            ..self.status_view(list.local).await?
         });
         let replicas = &self.0.replicas;
         let view = status_view.clone();
@@ -466,14 +473,13 @@ impl Cluster {
                 return true;
             };
             part.show_in(&mut root.info);
-            // The list of the shards has copies, and a class of its own.
-            if *shards == Some(root.info.cid) {
-                return true;
-            }
-            if let Some(details) = &mut root.details {
+            let is_list = *shards == Some(root.info.cid);
+            if let Some(details) = &mut root.details
+                && (!is_list || details.class == Some(ReplicaClass::Replicated))
+            {
                 details.class = part.class();
             }
-            list.selects_root(part)
+            list.selects_sharded(is_list, part)
         });
         if details && items.iter().any(|(_, cid, _)| cid.is_some()) {
             let add_owners = move |state: &dyn StateRead| {
@@ -499,6 +505,7 @@ impl Cluster {
         limit: usize,
         show: impl Fn(SeenPin) -> Option<T>,
     ) -> Result<ListPage<T>, ClusterError> {
+        self.count_for(list, &from).await;
         // A pin appears under the name for which the client has asked.
         let show = |mut seen: SeenPin| {
             let (spec, wanted) = (&mut seen.pin.spec, list.conditions.name.as_ref());

@@ -1,6 +1,6 @@
 //! Returns the status of pins on all members, and retries failed pins.
 //!
-//! This peer reads its copies of all status tables and asks no other peer for its status.
+//! This peer reads its copies of all status tables. It only asks quiet peers whether they still respond.
 //! [`StatusView`] contains the peers whose status is shown.
 //!
 //! Lists are read page by page. If a filter selects few pins, bitmaps find them. The status tables

@@ -63,10 +63,15 @@ impl StatusView {
         tables: &StatusTables,
         index: &ReplicaIndex,
     ) -> Option<ReplicaClass> {
-        match self.holders(pin).any(|holder| holder.is_silent) {
-            true => Some(self.tally(pin, tables, index).class()),
-            false => index.class_of(pin.seq),
+        let counted = index.class_of(pin.seq);
+        if !self.holders(pin).any(|holder| holder.is_silent) {
+            return counted;
         }
+        // The factors of a tenant can be lower than those in the index.
+        let classes = counted
+            .into_iter()
+            .chain([self.tally(pin, tables, index).class()]);
+        classes.max_by_key(|class| *class as usize)
     }
 
     /// Returns the name of a holder whose reported copy may contain damage that it has found.

@@ -102,6 +102,17 @@ impl HolderFacts {
         PinFailure::parse(&self.error)
     }
 
+    /// Describes a failure that says nothing about the content.
+    fn local_fault(&self) -> Option<Texts> {
+        let failure = Some(self.failure()).filter(|it| Loss::of([it]) == Loss::Unconfirmed)?;
+        let cause = match failure.is_of_disk() {
+            true => PinCause::DiskFull,
+            false => PinCause::IpfsUnreachable,
+        };
+        let step = causes::step_for_failure(&failure, &self.name)?;
+        Some((cause, format!("{} fails: {}", self.name, self.error), step))
+    }
+
     /// Returns the error of an origin during a stalled attempt.
     fn origin_error(&self) -> Option<String> {
         match self.failure() {
@@ -160,19 +171,16 @@ impl Facts {
         if !self.tally().is_lost() {
             return None;
         }
-        let failures = Vec::from_iter(self.holders.iter().map(HolderFacts::failure));
-        let mut failing = self.holders.iter().zip(&failures);
-        let is_unconfirmed = |(_, it): &(_, &PinFailure)| Loss::of([*it]) == Loss::Unconfirmed;
-        if let Some((holder, _)) = failing.clone().find(is_unconfirmed) {
-            let (name, error) = (&holder.name, &holder.error);
-            let message = format!("no peer confirms a copy, and {name} fails: {error}");
+        if let Some((cause, message, step)) = self.holders.iter().find_map(HolderFacts::local_fault)
+        {
             return Some((
-                PinCause::DiskFull,
-                message,
-                causes::check_disks(name).into(),
+                cause,
+                format!("no peer confirms a copy, and {message}"),
+                step,
             ));
         }
-        let step = failing.find_map(|(holder, it)| causes::step_for_failure(it, &holder.name));
+        let mut holders = self.holders.iter();
+        let step = holders.find_map(|it| causes::step_for_failure(&it.failure(), &it.name));
         let step = step.unwrap_or_else(|| causes::restore_content(self.is_sharded));
         let message = "all copies are lost: the cluster had the content, and no peer has it now";
         Some((PinCause::Lost, message.to_owned(), step))
@@ -412,9 +420,8 @@ impl Facts {
 /// Describes the attempts of peers that have received no block.
 fn no_block(failed: &[&HolderFacts], provide: Step) -> Texts {
     let names = names(failed);
-    if let Some(holder) = failed.iter().find(|it| it.failure().is_of_disk()) {
-        let message = format!("{} fails: {}", holder.name, holder.error);
-        return (PinCause::DiskFull, message, provide);
+    if let Some(fault) = failed.iter().find_map(|holder| holder.local_fault()) {
+        return fault;
     }
     let others = failed
         .iter()

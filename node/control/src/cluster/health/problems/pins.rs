@@ -70,9 +70,9 @@ impl Detector<'_> {
             let is_cause = match problem.code {
                 // A corrupt block can be outside the pins.
                 ProblemCode::ContentLost => has_lost_pins,
-                ProblemCode::NoTarget | ProblemCode::PinsFailing | ProblemCode::RepairPaused => {
-                    true
-                }
+                ProblemCode::NoTarget | ProblemCode::RepairPaused => true,
+                // That of one peer is about unpins.
+                ProblemCode::PinsFailing => problem.peer.is_none(),
                 _ => false,
             };
             is_cause && problem.severity > Severity::Info
@@ -82,6 +82,23 @@ impl Detector<'_> {
             let hint = "wait while the peers copy the content, and stop none of them";
             let cause = Finding::new(message, hint);
             self.add_general(ProblemCode::PinsBelowMinimum, Severity::Warning, cause);
+        }
+    }
+
+    /// Reports the failed unpins of a member, unless its IPFS node has a problem of its own.
+    pub(super) fn check_unpins(&mut self, member: &MemberSituation) {
+        if member.failed_unpins > 0 && member.ipfs_error.is_none() {
+            let (code, peer, name) = (ProblemCode::PinsFailing, member.peer.as_ref(), &member.name);
+            let cause = Finding::new(
+                format!(
+                    "{name} fails to unpin {}, and still stores the content",
+                    pin_count(member.failed_unpins)
+                ),
+                format!(
+                    "find the error in the log of {name}, or list the removed pins: ipfs-cluster-ctl --json status --filter unpin_error"
+                ),
+            );
+            self.add(code, Severity::Warning, peer, self.since(code, peer), cause);
         }
     }
 

@@ -310,6 +310,12 @@ fn pin_that_a_full_disk_cannot_confirm_is_not_called_lost() {
     facts.holders[1].error = "no space left on device".to_owned();
     let start = "unavailable disk_full: no peer confirms a copy, and peer2 fails";
     assert!(text(&facts).starts_with(start), "{}", text(&facts));
+    facts.holders[1].error = "IPFS request failed (is it running?) (pin/add). Code 403".to_owned();
+    let text = text(&facts);
+    assert!(
+        text.contains("no peer confirms a copy") && text.contains("each proxy"),
+        "{text}"
+    );
 }
 
 #[test]
