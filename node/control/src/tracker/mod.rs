@@ -76,7 +76,7 @@ const RESULT_TIMEOUT: Duration = Duration::from_millis(50);
 /// Maximum number of such queries. Each one takes a place among the requests of other peers.
 const WAITING_QUERIES_MAX: usize = 64;
 /// Error of an unpin with the setting `unpin_disable`.
-const UNPIN_DISABLED: &str = "unpinning is disabled on this peer";
+pub(crate) const UNPIN_DISABLED: &str = "unpinning is disabled on this peer";
 /// Number of unread results after which a query stops to wait.
 const UNREAD_RESULTS_MAX: usize = 256;
 

@@ -48,6 +48,7 @@ use crate::{
     monitor::StoreFault,
     status::ReplicaIndex,
     status::replicas::{MemberPins, ReplicaCounts},
+    tracker::UNPIN_DISABLED,
 };
 
 /// Interval between two observations without a request of a client.
@@ -558,14 +559,26 @@ impl Cluster {
             store_fault: monitor.store_fault(&member.peer).map(|(fault, _)| fault),
             report: monitor.report_of(&member.peer),
             lost_pins: self.0.tables.read(|tables| tables.lost_pins(&member.peer)),
-            failed_unpins: self
-                .0
-                .tables
-                .read(|tables| tables.pins_with_phase(&member.peer, PinPhase::UnpinError)),
+            failed_unpins: self.failed_unpins(&member.peer),
             lacks_status: self.0.tables.read(|tables| tables.as_of(&member.peer)) == Rev(0),
             storage: monitor.storage(&member.peer).filter(|_| is_up),
             clock_ahead_ms: clocks.get(&member.peer).copied().unwrap_or_default(),
         }
+    }
+
+    /// Returns 0 for a peer whose configuration disables unpins.
+    fn failed_unpins(&self, peer: &PeerId) -> u64 {
+        let phase = PinPhase::UnpinError;
+        self.0.tables.read(|tables| {
+            let first = tables.pins_in_phases([peer], &[phase].into(), PinSeq(0), 1);
+            let attempt = first
+                .first()
+                .and_then(|seq| tables.last_status(peer, *seq)?.1);
+            match attempt.is_some_and(|attempt| attempt.error == UNPIN_DISABLED) {
+                true => 0,
+                false => tables.pins_with_phase(peer, phase),
+            }
+        })
     }
 
     fn overview_peer(

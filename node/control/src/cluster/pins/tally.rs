@@ -68,10 +68,7 @@ impl StatusView {
             return counted;
         }
         // The factors of a tenant can be lower than those in the index.
-        let classes = counted
-            .into_iter()
-            .chain([self.tally(pin, tables, index).class()]);
-        classes.max_by_key(|class| *class as usize)
+        counted.max(Some(self.tally(pin, tables, index).class()))
     }
 
     /// Returns the name of a holder whose reported copy may contain damage that it has found.

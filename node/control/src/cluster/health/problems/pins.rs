@@ -91,7 +91,7 @@ impl Detector<'_> {
             let (code, peer, name) = (ProblemCode::PinsFailing, member.peer.as_ref(), &member.name);
             let cause = Finding::new(
                 format!(
-                    "{name} fails to unpin {}, and still stores the content",
+                    "{name} fails to unpin {}, and may still store the content",
                     pin_count(member.failed_unpins)
                 ),
                 format!(
