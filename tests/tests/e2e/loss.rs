@@ -151,6 +151,24 @@ fn overview_counts_the_damage_that_a_verification_has_just_found() {
 }
 
 #[test]
+fn disabled_unpin_is_no_problem() {
+    run_test(async {
+        let setup = Setup::with_peers(1).with_env("CLUSTER_EMBEDDED_UNPINDISABLE", "true");
+        let cluster = Cluster::start(setup).await;
+        let peer = &cluster.peers[0];
+        let cid = add(peer, "", &random_bytes(1000)).await;
+        assert_eq!(peer.ctl(&["pin", "rm", "--no-status", &cid]).0, 0);
+        peer.wait_for_ctl(&["status", &cid], "UNPIN_ERROR").await;
+        let note = peer.ctl(&["status", "--failing"]).2;
+        assert!(note.contains("unpinning is disabled"), "{note}");
+        // A change of the pins ends the use of an earlier observation.
+        add(peer, "", &random_bytes(1000)).await;
+        let overview = peer.ctl(&["overview"]).1;
+        assert!(!overview.contains("fails to unpin"), "{overview}");
+    });
+}
+
+#[test]
 fn copy_of_a_stopped_holder_is_in_doubt_before_its_ping_expires() {
     run_test(async {
         let setup = Setup::with_peers(3).with_env("CLUSTER_MONITORPINGINTERVAL", "5m");

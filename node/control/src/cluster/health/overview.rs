@@ -26,6 +26,7 @@ use ipfs_cluster_protocol::{
     },
     command::Maintenance,
     id::{PeerId, PinSeq, Rev},
+    limits::PAGE_MAX,
     pin::{PinPhase, PinSpec, PinType},
     placement::Availability,
     rpc::{RpcRequest, RpcResponse},
@@ -566,14 +567,14 @@ impl Cluster {
         }
     }
 
-    /// Returns 0 for a peer whose configuration disables unpins.
+    /// Returns 0 if the first known error says that the configuration disables unpins.
     fn failed_unpins(&self, peer: &PeerId) -> u64 {
         let phase = PinPhase::UnpinError;
         self.0.tables.read(|tables| {
-            let first = tables.pins_in_phases([peer], &[phase].into(), PinSeq(0), 1);
+            let first = tables.pins_in_phases([peer], &[phase].into(), PinSeq(0), PAGE_MAX);
             let attempt = first
-                .first()
-                .and_then(|seq| tables.last_status(peer, *seq)?.1);
+                .iter()
+                .find_map(|seq| tables.last_status(peer, *seq)?.1);
             match attempt.is_some_and(|attempt| attempt.error == UNPIN_DISABLED) {
                 true => 0,
                 false => tables.pins_with_phase(peer, phase),
