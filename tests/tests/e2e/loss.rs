@@ -164,7 +164,10 @@ fn disabled_unpin_is_no_problem() {
         // A change of the pins ends the use of an earlier observation.
         add(peer, "", &random_bytes(1000)).await;
         let overview = peer.ctl(&["overview"]).1;
-        assert!(!overview.contains("fails to unpin"), "{overview}");
+        assert!(
+            overview.contains("Status: ") && !overview.contains("fails to unpin"),
+            "{overview}"
+        );
     });
 }
 
