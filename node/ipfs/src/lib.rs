@@ -30,10 +30,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{
-    future::{BoxFuture, join_all},
-    stream::BoxStream,
-};
+use futures::{future::join_all, stream::BoxStream};
 use indexmap::IndexMap;
 use ipfs_cluster_protocol::{
     api::{
@@ -117,13 +114,6 @@ impl From<PathError> for IpfsError {
             _ => Self::rejected(error),
         }
     }
-}
-
-/// Returns the interval between two calls of [`IpfsNode::update_guard`] for each of this number of CIDs.
-#[doc(hidden)]
-#[must_use]
-pub fn guard_interval(cids: usize) -> Duration {
-    Duration::from_secs(15).max(Duration::from_millis(500 * cids as u64))
 }
 
 /// Identity of an IPFS node.
@@ -367,40 +357,10 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         broadcast::Sender::new(1)
     }
 
-    /// Returns the CIDs whose pins a late request can remove.
-    #[doc(hidden)]
-    fn guarded_cids(&self) -> Vec<Cid> {
-        Vec::new()
-    }
-
-    /// Fails if the last query has found such a pin, and could not guard it. The pin then counts as no copy.
-    #[doc(hidden)]
-    fn check_guard(&self, _cid: Cid) -> Result<(), IpfsError> {
-        Ok(())
-    }
-
-    /// Returns whether the result of the last query counts as a copy with this mode.
-    #[doc(hidden)]
-    fn is_copy(&self, cid: Cid, found: Option<PinMode>, mode: PinMode) -> bool {
-        found.is_some_and(|found| found.covers(mode)) && self.check_guard(cid).is_ok()
-    }
-
-    /// Like [`Self::is_copy`], with a new query.
+    /// Returns whether the node has a pin that covers a mode.
     #[doc(hidden)]
     async fn has_copy(&self, cid: Cid, mode: PinMode) -> Result<bool, IpfsError> {
-        Ok(self.is_copy(cid, self.pin_mode(cid).await?, mode))
-    }
-
-    /// Adds or ends the second pin that guards such a CID. Returns `false` if the node lacks the `wanted` pin or its guard.
-    ///
-    /// The node evaluates `wanted` last, while no other guard can begin.
-    #[doc(hidden)]
-    async fn update_guard(
-        &self,
-        _cid: Cid,
-        _wanted: BoxFuture<'_, Result<Option<PinMode>, IpfsError>>,
-    ) -> Result<bool, IpfsError> {
-        Ok(true)
+        Ok((self.pin_mode(cid).await?).is_some_and(|found| found.covers(mode)))
     }
 
     /// Returns the data that the node keeps apart from its pins.

@@ -134,10 +134,7 @@ impl CommandContext {
             request: http.ipfs_request_timeout,
             ..KuboTimeouts::default()
         };
-        let kubo = Kubo::new(http.node_multiaddress, &self.env, timeouts);
-        // The file names the guards, which the peer would never end on the new node.
-        let kubo = directory::with_request_file(kubo, &self.config_dir, &self.env);
-        kubo.await.map_err(failed)
+        Ok(Kubo::new(http.node_multiaddress, &self.env, timeouts))
     }
 
     /// Opens the store with a node that has no connections.

@@ -14,7 +14,6 @@ use ipfs_cluster_consensus::storage::DataDir;
 use ipfs_cluster_control::config::{
     self, Config, ConfigError, EnvVars, LoadedConfig, settings::Settings, source,
 };
-use ipfs_cluster_ipfs::kubo::{Kubo, REQUEST_FILE};
 use ipfs_cluster_protocol::api::hint::with_hint;
 use ipfs_cluster_runtime::{
     env::{Disk, Env, real},
@@ -82,29 +81,9 @@ pub fn check_go_state(dir: &Path, disk: &dyn Disk) -> Result<(), PeerError> {
     })
 }
 
-/// Gives a client of Kubo the file of its requests. That outlasts the state, because the requests do.
-pub async fn with_request_file(kubo: Kubo, dir: &Path, env: &Env) -> io::Result<Kubo> {
-    move_request_file(dir, &*env.disk)?;
-    kubo.with_request_file(dir, env).await
-}
-
-/// Takes the file from its former place.
-fn move_request_file(dir: &Path, disk: &dyn Disk) -> io::Result<()> {
-    let (former, path) = (
-        dir.join(DataDir::NAME).join(REQUEST_FILE),
-        dir.join(REQUEST_FILE),
-    );
-    if disk.exists(&former) && !disk.exists(&path) {
-        disk.rename(&former, &path)?;
-        disk.sync_dir(dir)?;
-    }
-    Ok(())
-}
-
 /// Moves the data directory to a backup, and returns the path of the backup. Deletes the oldest
 /// backup if there are too many.
 pub fn archive_state(config: &Config, disk: &dyn Disk) -> io::Result<PathBuf> {
-    move_request_file(&config.dir, disk)?;
     let dir = config.dir.join(DataDir::NAME);
     let old = |n: u32| PathBuf::from(format!("{}.old.{n}", dir.display()));
     let last = config.raft.backups_rotate.saturating_sub(1);

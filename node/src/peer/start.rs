@@ -129,7 +129,7 @@ async fn start_components(
     let opened = Subscriptions::open(lists, &config.dir, &env, denylist.clone()).await;
     let (subscriptions, updates) = opened.map_err(StartError::Config)?;
     workers.spawn("denylists", updates);
-    let ipfs = LocalIpfs::open(&config.ipfs, &config.dir, wanted, denylist, &env).await?;
+    let ipfs = LocalIpfs::open(&config.ipfs, wanted, denylist, &env).await?;
     if let Some(disk) = data_disk {
         disk.remember(&env).await;
     }
@@ -547,7 +547,6 @@ pub(super) struct LocalIpfs {
 impl LocalIpfs {
     async fn open(
         config: &IpfsConnector,
-        dir: &std::path::Path,
         wanted: AllocatedPins,
         denylist: Denylist,
         env: &Env,
@@ -576,9 +575,7 @@ impl LocalIpfs {
                     gc: h.repogc_timeout,
                 };
                 let kubo = Kubo::new(h.node_multiaddress.clone(), env, timeouts);
-                let kubo =
-                    crate::directory::with_request_file(kubo.with_denylist(denylist), dir, env);
-                let kubo = kubo.await.map_err(|e| StartError::Config(e.to_string()))?;
+                let kubo = kubo.with_denylist(denylist);
                 let calls = Some(kubo.request_durations().clone());
                 let node: SharedIpfs = Arc::new(kubo);
                 if let Err(e) = node.id().await {

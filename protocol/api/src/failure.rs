@@ -19,9 +19,6 @@ pub const CLUSTER_LIST: &str = "the denylist of the cluster";
 /// Start of the error if the embedded node has no space for a block.
 #[doc(hidden)]
 pub const STORE_DISK_FULL: &str = "the disk of the IPFS store is full";
-/// Start of the error if a client of Kubo cannot record a request.
-#[doc(hidden)]
-pub const UNRECORDED: &str = "failed to write the file kubo-requests";
 /// Start of the error for a response that may come from a proxy before Kubo.
 #[doc(hidden)]
 pub const NOT_FROM_NODE: &str = "IPFS request failed (is it running?)";
@@ -39,9 +36,8 @@ const BAD_LINKS: [&str; 5] = [
     "git-raw: ",
 ];
 /// Parts of the errors of a full or unwritable disk. Go and the C library spell them differently.
-const DISK_FAULTS: [&str; 7] = [
+const DISK_FAULTS: [&str; 6] = [
     STORE_DISK_FULL,
-    UNRECORDED,
     "no space left",
     "No space left",
     "disk quota exceeded",

@@ -135,7 +135,7 @@ impl Cluster {
         let cid = pin.spec.cid;
         let listed = listed.listed().and_then(|pins| pins.mode(&cid));
         let (ipfs, mode) = (&self.0.ipfs, pin.spec.mode);
-        if ipfs.is_copy(cid, listed, mode) || ipfs.has_copy(cid, mode).await? {
+        if listed.is_some_and(|it| it.covers(mode)) || ipfs.has_copy(cid, mode).await? {
             return Ok(true);
         }
         self.0.tracker.recover(cid).await;

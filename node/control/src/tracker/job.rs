@@ -253,9 +253,6 @@ impl JobContext {
 
     /// Fetches the missing blocks of an existing pin.
     async fn complete_pin(&self, job: Job, spec: &PinSpec, observed: Observed) -> JobResult {
-        if let Err(e) = self.parts.ipfs.check_guard(spec.cid) {
-            return JobResult::ipfs_failed(PinPhase::PinError, &e);
-        }
         let missing = match self.parts.ipfs.missing_content(spec.cid).await {
             Ok(None) => return JobResult::Pinned,
             Ok(Some(_)) if job.is_local() => return JobResult::BlocksMissing,

@@ -1,16 +1,16 @@
 //! Waits for the end of the requests for pins that this client has given up.
 //!
-//! `pin/add` removes an existing pin of its CID as soon as Kubo has the root block. Until Kubo notices the closed connection,
-//! an abandoned request can therefore remove the pin that another one has made. To keep that time short, another command
-//! searches for the root, and a dropped request stays open until Kubo begins to respond or the timeout of pins ends.
-//! `diag/cmds` then shows when Kubo has canceled it. A closed connection ends with a reset, so that the system does not
-//! deliver its request after an outage of the network. A proxy may still do that; see [`super::late`].
+//! Until Kubo notices the closed connection, an abandoned `pin/add` can remove or add the pin of its CID. A dropped request
+//! stays open until Kubo begins to respond or the timeout of pins ends. `diag/cmds` then shows when Kubo has canceled it.
+//! A closed connection ends with a reset, so that the system does not deliver its request after an outage of the network.
+//! A proxy may still do that; see [`super::late`].
 //!
 //! **Invariant:** `pin`, `unpin` and `pin_mode` of a CID wait until Kubo no longer lists a request that it has received.
 //! If the connection has failed before a response, or Kubo refuses the list, they wait until [`GRACE`] after a later response.
 
 use std::{
     collections::{BTreeSet, VecDeque},
+    str::FromStr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -36,7 +36,7 @@ const REQUESTS_MAX: usize = 4096;
 pub(super) const GRACE: Duration = Duration::from_secs(3);
 /// First and longest pause between two queries.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Abandoned requests that may still run.
 #[derive(Debug, Default)]
@@ -109,14 +109,10 @@ impl RunningPin<'_> {
         command: Command,
         may_remove_pin: bool,
     ) -> Result<RpcResponse, IpfsError> {
-        let (kubo, cid) = (kubo.clone(), self.cid);
+        let kubo = kubo.clone();
         let (command, has_arrived) = (command.with_tag(self.tag), self.has_arrived.clone());
         let request = async move {
-            let post = kubo.rpc.post(command, kubo.timeouts.pin);
-            let response = match may_remove_pin {
-                true => kubo.send_recorded(("pin/add", cid), post).await,
-                false => post.await,
-            };
+            let response = kubo.rpc.post(command, kubo.timeouts.pin).await;
             has_arrived.store(is_answered(&response), Ordering::Relaxed);
             response
         };
@@ -176,6 +172,19 @@ impl Kubo {
 
     /// Returns the tags of the running requests, or `None` if the node refuses the query.
     async fn active_tags(&self) -> Result<Option<BTreeSet<u64>>, IpfsError> {
+        self.active_values(|request| &request["Options"][TAG_OPTION])
+            .await
+    }
+
+    /// Like [`Self::active_tags`], for the CIDs that are first arguments.
+    pub(super) async fn active_arguments(&self) -> Result<Option<BTreeSet<Cid>>, IpfsError> {
+        self.active_values(|request| &request["Args"][0]).await
+    }
+
+    async fn active_values<T: FromStr + Ord>(
+        &self,
+        select: fn(&Value) -> &Value,
+    ) -> Result<Option<BTreeSet<T>>, IpfsError> {
         let timeout = self.timeouts.request;
         let list = async {
             let response = self.rpc.post(Command::new("diag/cmds"), timeout).await?;
@@ -191,8 +200,8 @@ impl Kubo {
             return Ok(None);
         };
         let active = requests.iter().filter(|request| request["Active"] == true);
-        let tags = active.filter_map(|request| request["Options"][TAG_OPTION].as_str());
-        Ok(Some(tags.filter_map(|tag| tag.parse().ok()).collect()))
+        let values = active.filter_map(|request| select(request).as_str()?.parse().ok());
+        Ok(Some(values.collect()))
     }
 }
 

@@ -76,12 +76,15 @@ impl BlockFormat {
         })
     }
 
-    fn block_put_command(self, pins: bool) -> Command {
-        let codec = match self.is_v0 {
+    fn block_put_command(self) -> Command {
+        let (option, codec) = match self.is_v0 {
             true => ("format", "v0"),
             false => ("cid-codec", self.codec),
         };
-        let command = block_put(codec, &self.hash.name(), pins);
+        let command = Command::new("block/put")
+            .with_argument(option, codec)
+            .with_argument("mhtype", self.hash.name())
+            .with_argument("pin", false);
         let full_len = self.hash.digest(b"").digest().len();
         if self.digest_len == full_len {
             command
@@ -91,20 +94,9 @@ impl BlockFormat {
     }
 }
 
-fn block_put((option, codec): (&str, &str), hash: &str, pins: bool) -> Command {
-    Command::new("block/put")
-        .with_argument(option, codec)
-        .with_argument("mhtype", hash)
-        .with_argument("pin", pins)
-}
-
 #[async_trait]
 impl Upload for Kubo {
     async fn put(&self, blocks: Vec<Block>) -> Result<(), IpfsError> {
-        // Without the file, the blocks could get no pin.
-        if let Some(late) = &self.late {
-            late.save().await?;
-        }
         self.write_check.observe(self.send_blocks(&blocks).await)?;
         let blocks = stream::iter(blocks).map(Ok);
         blocks
@@ -198,7 +190,7 @@ impl Kubo {
                 true => 1,
                 false => block_put_batch(format, rest)?,
             };
-            let post = |n| self.post_batch(format.block_put_command(false), &rest[..n]);
+            let post = |n| self.post_batch(format.block_put_command(), &rest[..n]);
             let stored = match post(n).await {
                 Err(IpfsError::Rejected(_)) if n > 1 => post(1).await?,
                 stored => stored?,
@@ -210,17 +202,6 @@ impl Kubo {
             rest = &rest[stored..];
         }
         Ok(())
-    }
-
-    /// Stores and pins a dag-pb block in one step, without a walk through its links.
-    pub(super) async fn put_pinned(&self, block: &Block) -> Result<(), IpfsError> {
-        let command = match inline_data(&block.cid) {
-            Some(_) => block_put(("cid-codec", "dag-pb"), "identity", true),
-            None => BlockFormat::from_cid(&block.cid)?.block_put_command(true),
-        };
-        self.post_batch(command, std::slice::from_ref(block))
-            .await
-            .map(drop)
     }
 
     /// Sends blocks of one format. Returns how many of the first blocks the node stored.

@@ -5,17 +5,10 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
-    content::{
-        Block, DAG_PB, RAW,
-        dag_pb::{DagPbLink, DagPbNode},
-        hash::HashFunction,
-        unixfs::{UnixFs, UnixFsType},
-    },
-    id::{Cid, WideCid},
-    kubo::{SPARED_PATH, spared_entry},
+    id::Cid,
+    kubo::{SPARED_PATH, directory_of, spared_entry},
     limits::JSON_BODY_BYTES_MAX,
     pin::PinMode,
 };
@@ -49,29 +42,6 @@ struct IpldLink {
 #[must_use]
 pub fn is_aborted_collection(error: &IpfsError) -> bool {
     matches!(error, IpfsError::Rejected(text) if text.starts_with(ABORTED))
-}
-
-/// Returns a directory that links to the roots of pins. Its names begin with a prefix.
-pub(super) fn directory_of(pins: &[(Cid, PinMode)], prefix: &str) -> Block {
-    let links = pins.iter().enumerate().map(|(n, (cid, mode))| DagPbLink {
-        cid: match mode {
-            PinMode::Recursive => *cid,
-            // A raw block has no links.
-            PinMode::Direct => Cid(WideCid::new_v1(RAW, *cid.0.hash())),
-        },
-        name: format!("{prefix}{n:05}").into(),
-        dag_size: 0,
-    });
-    let node = DagPbNode {
-        links: links.collect(),
-        data: Some(UnixFs::new(UnixFsType::Directory).encode()),
-    };
-    let data = Bytes::from(node.encode());
-    let cid = Cid(WideCid::new_v1(
-        DAG_PB,
-        HashFunction::SHA2_256.digest(&data),
-    ));
-    Block { cid, data }
 }
 
 impl Kubo {

@@ -72,7 +72,9 @@ struct KeyEntry {
 }
 
 impl Kubo {
-    /// Lists the pins of one mode with their names, apart from known guards. Kubo may delay new pins until the list ends.
+    /// Lists the pins of one mode with their names. Kubo may delay new pins until the list ends.
+    ///
+    /// The guard of an unfinished request appears as a pin of its content, which can therefore appear twice.
     pub async fn named_pins(&self, mode: PinMode) -> Result<IpfsStream<NodePinRequest>, IpfsError> {
         let timeout = self.timeouts.request;
         let mut command = Command::new("pin/ls")
@@ -94,26 +96,29 @@ impl Kubo {
             let pins = pins.map(move |(cid, mode)| Ok(NodePinRequest::new(cid, mode, &name)));
             Ok(Some((stream::iter(pins), lines)))
         });
-        let guards = self.guard_pins();
-        let pins = pages.try_flatten();
-        Ok(pins
-            .try_filter(move |pin| ready(!guards.contains(&pin.cid)))
-            .boxed())
+        let late = self.late.clone();
+        let pins = pages.try_flatten().try_filter_map(move |pin| {
+            let content = late.content_of(pin.cid);
+            ready(content.map(|cid| cid.map(|cid| NodePinRequest { cid, ..pin })))
+        });
+        Ok(pins.boxed())
     }
 
-    /// Returns the mode with which [`Self::named_pins`] lists a CID. Adds no guard.
+    /// Returns the mode with which [`Self::named_pins`] has listed a CID. Changes nothing in Kubo.
     #[doc(hidden)]
     pub async fn listed_pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
-        match self.guard_pins().contains(&cid) {
-            true => Ok(None),
-            false => self.stored_pin_mode(cid).await,
-        }
+        self.held_pin_mode(cid).await
     }
 
     /// Returns the name of a pin, or `None` without a pin of this mode. Old nodes report an empty name.
     pub async fn name_of_pin(&self, cid: Cid, mode: PinMode) -> Result<Option<String>, IpfsError> {
-        self.pin_name(cid, mode, self.supports_pin_names().await)
-            .await
+        let with_name = self.supports_pin_names().await;
+        for pin in [cid].into_iter().chain(self.pinned_guards(cid).await?) {
+            if let Some(name) = self.pin_name(pin, mode, with_name).await? {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the root of the mutable files (`ipfs files`), or `None` if there are no files.

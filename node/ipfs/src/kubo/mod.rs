@@ -25,9 +25,9 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
+    kubo::content_of,
     pin::PinMode,
 };
 use ipfs_cluster_runtime::{
@@ -52,7 +52,7 @@ use super::{
 
 pub use self::{
     blocks::CORRUPT_IN_KUBO, collection::is_aborted_collection, integrity::only_kubo_reads,
-    inventory::NetworkUse, late::FILE_NAME as REQUEST_FILE, rpc::RequestDurations,
+    inventory::NetworkUse, rpc::RequestDurations,
 };
 
 /// Timeouts of the requests to Kubo.
@@ -99,7 +99,7 @@ pub struct Kubo {
     /// Whether the mutable files are known to have no entry for spared pins. Held while a collection uses it.
     lacks_spared: Arc<tokio::sync::Mutex<bool>>,
     abandoned: Arc<abandoned::AbandonedPins>,
-    late: Option<Arc<late::LateRequests>>,
+    late: Arc<late::LateRequests>,
     block_events: broadcast::Sender<BlockEvent>,
     write_check: Arc<write_check::WriteCheck>,
     denylist: Denylist,
@@ -183,7 +183,7 @@ impl Kubo {
             gc_started_at: Arc::default(),
             lacks_spared: Arc::default(),
             abandoned: Arc::default(),
-            late: None,
+            late: Arc::default(),
             block_events: broadcast::Sender::new(QUEUED_EVENTS_MAX),
             write_check: Arc::default(),
             denylist: Denylist::default(),
@@ -263,41 +263,19 @@ impl IpfsNode for Kubo {
         mut progress: Box<dyn FnMut(PinProgress) + Send>,
     ) -> Result<(), IpfsError> {
         self.denylist.check_cid(&request.cid)?;
-        self.wait_for_abandoned(request.cid).await?;
+        if content_of(request.cid) != Some(request.cid) {
+            let text = "peers with Kubo reserve this CID for their own requests; unpin it";
+            return Err(IpfsError::rejected(text));
+        }
+        self.end_earlier_requests(request.cid).await?;
         if request.mode != PinMode::Recursive || !self.update_pin(&request).await {
             self.add_pin(&request, &mut progress).await?;
         }
-        let cid = request.cid;
-        if self.late_requests(cid).is_some() && self.guarded_pin_mode(cid).await?.is_none() {
-            let text = "a late request has removed the new pin";
-            return Err(IpfsError::Unreachable(text.into()));
-        }
-        self.check_guard(cid)
-    }
-
-    async fn unpin(&self, cid: Cid) -> Result<(), IpfsError> {
-        self.wait_for_abandoned(cid).await?;
-        let command = Command::new("pin/rm").with_argument("arg", cid);
-        let request = self.rpc.post_json(command, self.timeouts.unpin);
-        let _: de::IgnoredAny = self.send_recorded(("pin/rm", cid), request).await?;
-        self.end_guard(cid).await;
         Ok(())
     }
 
-    fn guarded_cids(&self) -> Vec<Cid> {
-        self.unanswered_cids()
-    }
-
-    fn check_guard(&self, cid: Cid) -> Result<(), IpfsError> {
-        self.guard_refusal(cid).map_or(Ok(()), Err)
-    }
-
-    async fn update_guard(
-        &self,
-        cid: Cid,
-        wanted: BoxFuture<'_, Result<Option<PinMode>, IpfsError>>,
-    ) -> Result<bool, IpfsError> {
-        self.follow_guard(cid, wanted).await
+    async fn unpin(&self, cid: Cid) -> Result<(), IpfsError> {
+        self.remove_pin(cid).await
     }
 
     fn must_fetch(&self, _: &Cid) -> bool {
@@ -305,26 +283,17 @@ impl IpfsNode for Kubo {
     }
 
     async fn pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
-        self.wait_for_abandoned(cid).await?;
-        self.guarded_pin_mode(cid).await
+        self.end_earlier_requests(cid).await?;
+        let mode = self.held_pin_mode(cid).await?;
+        self.start_tidying(Some(cid));
+        Ok(mode)
     }
 
     async fn pins(&self) -> Result<IpfsStream<(Cid, PinMode)>, IpfsError> {
-        for cid in self.unanswered_cids() {
-            self.guarded_pin_mode(cid).await?;
-        }
-        let recursive = self.pins_of_mode(PinMode::Recursive).await?;
-        // Kubo holds a read lock until a list is read, and a waiting pin blocks the next list.
-        let node = self.clone();
-        let direct =
-            stream::once(async move { node.pins_of_mode(PinMode::Direct).await }).try_flatten();
-        Ok(recursive.chain(direct).boxed())
+        self.lasting_pins().await
     }
 
     async fn check_writes(&self) -> Result<(), IpfsError> {
-        if let Some(late) = &self.late {
-            late.save().await?;
-        }
         self.write_check.run(self).await
     }
 
@@ -375,9 +344,6 @@ impl IpfsNode for Kubo {
     }
 
     fn begin_upload(&self) -> Box<dyn Upload> {
-        if let Some(late) = &self.late {
-            late.require_write();
-        }
         Box::new(self.clone())
     }
 

@@ -3,12 +3,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
+use ipfs_cluster_protocol::{id::Cid, kubo::Guard, pin::PinMode};
 use serde::{Deserialize, de};
 use tokio::time::Instant;
 
 use super::{
     Kubo,
+    late::single_walk,
     rpc::{Command, RpcResponse},
 };
 use crate::{IpfsError, IpfsNode, IpfsStream, NodePinRequest, PinProgress};
@@ -101,7 +102,7 @@ impl Kubo {
         self.has_pin_names().await == Ok(true)
     }
 
-    /// Lets Kubo fetch a block. A refusal is left to the following `pin/add`.
+    /// Lets Kubo fetch a block, while no pin delays its collections. A refusal is left to the following `pin/add`.
     async fn search_root(&self, cid: Cid) -> Result<(), IpfsError> {
         let deadline = Instant::now() + self.timeouts.pin;
         loop {
@@ -134,29 +135,43 @@ impl Kubo {
         if !request.name.is_empty() && has_names == Ok(true) {
             command = command.with_argument("name", truncated_name(&request.name));
         }
-        // Kubo removes an existing pin in order to rename it; see `abandoned`.
-        let may_remove_pin = has_names != Ok(false);
-        if may_remove_pin {
+        let mut guard = None;
+        if has_names != Ok(false) {
             self.search_root(request.cid).await?;
+            if request.mode == PinMode::Recursive {
+                guard = self.begin_guard(request.cid).await?;
+            }
         }
-        let running = self.abandoned.begin(request.cid);
-        let response = Box::pin(running.send(self, command, may_remove_pin));
-        let pinned = self.follow_pin(response, progress).await;
-        if !matches!(
-            pinned,
-            Err(IpfsError::Stalled(_) | IpfsError::Unreachable(_))
-        ) {
-            running.end();
+        let mut send = async |guard: Option<Guard>| {
+            let running = self.abandoned.begin(request.cid);
+            let command = command.clone().with_hidden_arguments(guard.map(Guard::cid));
+            let response = Box::pin(running.send(self, command, has_names != Ok(false)));
+            let pinned = Box::pin(self.follow_pin(response, guard, progress)).await;
+            if !matches!(
+                pinned,
+                Err(IpfsError::Stalled(_) | IpfsError::Unreachable(_))
+            ) {
+                running.end();
+            }
+            self.write_check.observe(pinned).map_err(pin_error)
+        };
+        let pinned = send(guard.as_ref().map(|it| it.guard)).await?;
+        if let Some(running) = guard {
+            if self.late.has_only_first(running.guard.cid(), &pinned) {
+                send(None).await?;
+            }
+            running.end(self).await;
         }
-        self.write_check.observe(pinned).map_err(pin_error)
+        Ok(())
     }
 
-    /// Waits until a pin is complete, or until its progress stalls.
+    /// Waits until a pin is complete, or until its progress stalls. Returns the CIDs that the node has pinned.
     async fn follow_pin(
         &self,
         response: impl Future<Output = Result<RpcResponse, IpfsError>>,
+        guard: Option<Guard>,
         progress: &mut (dyn FnMut(PinProgress) + Send),
-    ) -> Result<(), IpfsError> {
+    ) -> Result<Vec<String>, IpfsError> {
         // A node without progress (js-ipfs) responds when the pin is complete.
         let started_at = Instant::now();
         let mut lines = match response.await {
@@ -165,8 +180,8 @@ impl Kubo {
             }
             response => response?.lines(),
         };
-        let mut seen = PinProgress::default();
-        let mut done = false;
+        let (mut seen, mut shown) = (PinProgress::default(), PinProgress::default());
+        let (mut pinned, mut is_fetching) = (None, true);
         let mut last_progress = Instant::now();
         loop {
             let deadline = last_progress + self.timeouts.pin;
@@ -181,23 +196,28 @@ impl Kubo {
                 line => line?,
             };
             let Some(line) = line else { break };
-            done |= line.pins.is_some();
+            pinned = line.pins.or(pinned);
             let blocks = line.progress.unwrap_or(seen.blocks);
             let bytes = line.bytes.unwrap_or(seen.bytes);
             if (blocks, bytes) != (seen.blocks, seen.bytes) {
                 seen = PinProgress { blocks, bytes };
+                let mut next = seen;
+                if let Some(guard) = guard {
+                    is_fetching =
+                        is_fetching && (bytes == 0 || self.has_guard(guard).await == Ok(false));
+                    next = single_walk(guard, seen, is_fetching);
+                    next.bytes = next.bytes.max(shown.bytes);
+                }
+                if std::mem::replace(&mut shown, next) != next {
+                    progress(next);
+                }
                 last_progress = Instant::now();
-                progress(seen);
-            } else if !done && last_progress.elapsed() >= limit {
+            } else if pinned.is_none() && last_progress.elapsed() >= limit {
                 return Err(IpfsError::Stalled(limit));
             }
         }
-        if done {
-            Ok(())
-        } else {
-            let text = "the IPFS node ended the pin without a result";
-            Err(IpfsError::Unreachable(text.into()))
-        }
+        let text = "the IPFS node ended the pin without a result";
+        pinned.ok_or_else(|| IpfsError::Unreachable(text.into()))
     }
 
     /// Creates a pin with `pin/update`, which is faster if a previous version is pinned. Returns

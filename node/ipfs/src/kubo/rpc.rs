@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use futures::stream;
 use http::{HeaderMap, Request, StatusCode, header};
 use http_body_util::BodyExt;
-use ipfs_cluster_protocol::{api::failure::NOT_FROM_NODE, limits::JSON_BODY_BYTES_MAX};
+use ipfs_cluster_protocol::{api::failure::NOT_FROM_NODE, id::Cid, limits::JSON_BODY_BYTES_MAX};
 use ipfs_cluster_runtime::{
     http::{
         Body,
@@ -50,6 +50,8 @@ pub(super) const TAG_OPTION: &str = "search-params";
 #[derive(Debug, Clone)]
 pub(super) struct Command {
     path: String,
+    /// First arguments, which errors leave out.
+    hidden: String,
     /// End of the URL that errors leave out.
     tag: String,
 }
@@ -58,6 +60,7 @@ impl Command {
     pub(super) fn new(command: &str) -> Self {
         Self {
             path: command.to_string(),
+            hidden: String::new(),
             tag: String::new(),
         }
     }
@@ -66,6 +69,20 @@ impl Command {
     pub(super) fn with_tag(self, tag: u64) -> Self {
         let tag = format!("&{TAG_OPTION}={tag}");
         Self { tag, ..self }
+    }
+
+    /// Adds arguments that precede those of [`Self::with_argument`].
+    pub(super) fn with_hidden_arguments(mut self, cids: impl IntoIterator<Item = Cid>) -> Self {
+        let arguments = cids.into_iter().map(|cid| format!("arg={cid}&"));
+        self.hidden.extend(arguments);
+        self
+    }
+
+    /// Returns the path and the query of the request.
+    fn target(&self) -> String {
+        let (name, query) = self.path.split_once('?').unwrap_or((&self.path, ""));
+        let target = format!("/api/v0/{name}?{}{query}{}", self.hidden, self.tag);
+        target.trim_end_matches(['?', '&']).to_owned()
     }
 
     pub(super) fn with_argument(mut self, key: &str, value: impl ToString) -> Self {
@@ -139,7 +156,7 @@ impl RpcClient {
         body: Body,
         timeout: Duration,
     ) -> Result<RpcResponse, IpfsError> {
-        let mut request = Request::post(format!("/api/v0/{}{}", command.path, command.tag));
+        let mut request = Request::post(command.target());
         if let Some(content_type) = content_type {
             request = request.header(header::CONTENT_TYPE, content_type);
         }

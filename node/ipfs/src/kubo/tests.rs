@@ -6,14 +6,15 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use futures::TryStreamExt;
-use ipfs_cluster_protocol::content::{self, Block};
-use ipfs_cluster_runtime::env::real;
+use futures::{StreamExt, TryStreamExt};
+use ipfs_cluster_protocol::{
+    content::{self, Block},
+    kubo::{Guard, Ticket},
+};
 use ipfs_cluster_tests::stubs::http_server::{
     ReceivedRequest, ScriptedConnect, ScriptedServer, Step, addr, chunk, chunked_head, end, plain,
 };
 use serde::Deserialize;
-use serde_json::json;
 
 use super::{abandoned::GRACE, pins::version_supports_pin_names, rpc::TAG_OPTION, *};
 use crate::{SharedIpfs, connect_origins};
@@ -56,7 +57,9 @@ fn replay(script: &'static [(&'static str, &'static str)]) -> Arc<ScriptedServer
 
 fn kubo(server: &Arc<ScriptedServer>) -> Kubo {
     let http = HttpClient::new(Arc::new(ScriptedConnect(server.clone())), addr());
-    Kubo::with_client(http, KuboTimeouts::default())
+    let kubo = Kubo::with_client(http, KuboTimeouts::default());
+    kubo.late.found.set(()).unwrap();
+    kubo
 }
 
 fn scripted_kubo(steps: impl Fn(&ReceivedRequest) -> Vec<Step> + Send + Sync + 'static) -> Kubo {
@@ -70,6 +73,9 @@ fn with_root(
     ScriptedServer::new(move |got| match command(&got.target) {
         "version" => recorded("version"),
         "block/stat" => plain(200, "{}"),
+        "pin/rm" => recorded("pin-rm"),
+        // The node has no guard.
+        "pin/ls" if got.target.contains("arg=bafya") => recorded("pin-ls-stream-arg-not-pinned"),
         _ => steps(got),
     })
 }
@@ -113,130 +119,6 @@ async fn pin(kubo: &Kubo, request: NodePinRequest) -> (Result<(), IpfsError>, Ve
         .await;
     let reported = reported.lock().unwrap().clone();
     (result, reported)
-}
-
-#[tokio::test]
-async fn guard_against_late_request_ends_with_the_proxy_and_a_pin() {
-    let pins = Arc::new(Mutex::new(vec![ROOT.to_owned()]));
-    let node_pins = pins.clone();
-    let server = ScriptedServer::new(move |got| {
-        let mut pins = node_pins.lock().unwrap();
-        let index = pins.iter().position(|cid| got.target.contains(cid));
-        let body = match (command(&got.target), index) {
-            ("pin/rm", _) if got.target.contains(ROOT) => return plain(524, ""),
-            ("pin/rm", Some(index)) => json!(pins.remove(index)),
-            ("pin/ls", Some(index)) => json!({"Cid": pins[index]}),
-            ("block/put", _) => {
-                let find = |text: &[u8]| got.body.windows(text.len()).rposition(|it| it == text);
-                let data = &got.body[find(b"\r\n\r\n").unwrap() + 4..find(b"\r\n--").unwrap()];
-                let guard = content::hash::build_cid(1, content::DAG_PB, 0x12, 32, data);
-                pins.push(guard.unwrap().to_string());
-                json!({"Key": pins.last()})
-            }
-            _ => return plain(500, r#"{"Message":"not pinned"}"#),
-        };
-        plain(200, &format!("{body}\n"))
-    });
-    let (dir, env) = (tempfile::tempdir().unwrap(), real::env());
-    let start = async || {
-        kubo(&server)
-            .with_request_file(dir.path(), &env)
-            .await
-            .unwrap()
-    };
-    let (root, mode) = (cid(ROOT), Some(PinMode::Recursive));
-    assert!(start().await.unpin(root).await.is_err());
-    assert_eq!(start().await.pin_mode(root).await, Ok(mode));
-    let node = start().await;
-    let update = async |wanted, change: fn(&mut Vec<String>)| {
-        change(&mut pins.lock().unwrap());
-        let wanted = Box::pin(std::future::ready(Ok(wanted)));
-        let is_kept = node.update_guard(root, wanted).await.unwrap();
-        (is_kept, pins.lock().unwrap().len())
-    };
-    let remove = |pins: &mut Vec<String>| pins.retain(|cid| cid != ROOT);
-    let add = |pins: &mut Vec<String>| pins.push(ROOT.to_owned());
-    assert_eq!(
-        update(mode, |pins| assert_eq!(pins.len(), 2)).await,
-        (true, 2)
-    );
-    assert_eq!(update(mode, |pins| pins.truncate(1)).await, (true, 2));
-    let guard = pins.lock().unwrap()[1].clone();
-    assert_eq!(update(None, remove).await, (true, 0));
-    // The request that has added the guard arrives once more.
-    pins.lock().unwrap().push(guard);
-    assert_eq!(update(mode, add).await, (true, 2));
-    tokio::time::pause();
-    tokio::time::advance(Duration::from_secs(30 * 86_400)).await;
-    tokio::time::resume();
-    assert_eq!(update(mode, |_| {}).await, (true, 2));
-    std::fs::write(dir.path().join("proxy-stopped"), "").unwrap();
-    assert_eq!(update(mode, remove).await, (false, 1));
-    assert_eq!(update(mode, add).await, (true, 1));
-    assert_eq!(start().await.guarded_cids(), []);
-    assert!(!dir.path().join("proxy-stopped").exists());
-}
-
-#[tokio::test]
-async fn damaged_request_file_is_refused() {
-    let server = ScriptedServer::new(|_| plain(502, ""));
-    let (dir, env, root) = (tempfile::tempdir().unwrap(), real::env(), cid(ROOT));
-    let node = kubo(&server).with_request_file(dir.path(), &env).await;
-    assert!(node.unwrap().unpin(root).await.is_err());
-    let path = dir.path().join("kubo-requests");
-    let whole = std::fs::read(&path).unwrap();
-    for bit in 0..8 * whole.len() {
-        let mut bytes = whole.clone();
-        bytes[bit / 8] ^= 1 << (bit % 8);
-        std::fs::write(&path, bytes).unwrap();
-        if let Ok(node) = kubo(&server).with_request_file(dir.path(), &env).await {
-            assert_eq!(node.guarded_cids(), [root], "bit {bit}");
-        }
-    }
-    std::fs::remove_file(path).unwrap();
-    let damaged = kubo(&server).with_request_file(dir.path(), &env).await;
-    assert!(damaged.unwrap_err().to_string().contains("stop each proxy"));
-}
-
-#[tokio::test]
-async fn outage_records_only_its_first_request() {
-    for status in [502, 403] {
-        let server = ScriptedServer::new(move |got| match command(&got.target) {
-            "pin/rm" => plain(status, ""),
-            _ => plain(500, r#"{"Message":"not pinned"}"#),
-        });
-        let (dir, env) = (tempfile::tempdir().unwrap(), real::env());
-        let node = kubo(&server)
-            .with_request_file(dir.path(), &env)
-            .await
-            .unwrap();
-        for root in [ROOT, OTHER] {
-            assert!(node.unpin(cid(root)).await.is_err());
-        }
-        assert_eq!(node.guarded_cids(), [cid(ROOT)]);
-    }
-}
-
-#[tokio::test]
-async fn request_without_record_is_not_sent() {
-    let server = ScriptedServer::new(|_| panic!("request has arrived"));
-    let dir = tempfile::tempdir().unwrap();
-    let node = kubo(&server)
-        .with_request_file(dir.path(), &real::env())
-        .await
-        .unwrap();
-    std::fs::create_dir(dir.path().join("kubo-requests")).unwrap();
-    let block = collection::directory_of(&[], "");
-    assert!(node.begin_upload().put(vec![block]).await.is_err());
-    let error = node.unpin(cid(ROOT)).await.unwrap_err().to_string();
-    assert!(error.starts_with("failed to write the file"), "{error}");
-    assert!(
-        ipfs_cluster_protocol::api::failure::PinFailure::parse(&error).is_of_disk()
-            && node.check_writes().await.is_err()
-    );
-    assert_eq!(node.guarded_cids(), []);
-    std::fs::remove_dir(dir.path().join("kubo-requests")).unwrap();
-    assert_eq!(node.check_writes().await, Ok(()));
 }
 
 #[tokio::test]
@@ -324,19 +206,100 @@ async fn recursive_pin_is_found_with_one_request() {
 
 #[tokio::test]
 async fn pin_add_reports_progress() {
-    let server = with_root(|_| recorded("pin-add-progress-with-provider"));
+    // The content has 4 blocks of 100 bytes. Kubo counts the guard, and then the content twice.
+    let queries = Mutex::new(0);
+    let server = ScriptedServer::new(move |got| {
+        let queries = &mut *queries.lock().unwrap();
+        match command(&got.target) {
+            "version" => recorded("version"),
+            "pin/add" => {
+                let guard = cid(got.target.split(['=', '&']).nth(1).unwrap());
+                let size = guard.0.hash().digest().len();
+                let line =
+                    |n: usize| format!("{{\"Progress\":{},\"Bytes\":{}}}\n", n + 1, size + 100 * n);
+                let lines = [0, 3, 5, 8].map(line).concat();
+                plain(
+                    200,
+                    &format!("{lines}{{\"Pins\":[\"{guard}\",\"{ROOT}\"]}}\n"),
+                )
+            }
+            "pin/ls" if *queries < 2 => {
+                *queries += 1;
+                recorded("pin-ls-stream-arg-not-pinned")
+            }
+            "pin/ls" => recorded("pin-ls-arg-stream"),
+            _ => recorded("pin-rm"),
+        }
+    });
     let (result, reported) = pin(&kubo(&server), request(PinMode::Recursive)).await;
     result.unwrap();
-    assert_eq!(
-        reported,
-        [PinProgress {
-            blocks: 81,
-            bytes: 20_975_530
-        }]
-    );
-    let add = format!("pin/add?arg={ROOT}&recursive=true&progress=true");
-    let search = format!("block/stat?arg={ROOT}");
-    assert_eq!(untagged(&server), ["version", &search, &add]);
+    let reported = Vec::from_iter(reported.iter().map(|it| (it.blocks, it.bytes)));
+    assert_eq!(reported, [(2, 300), (3, 300), (4, 400)]);
+    let targets = untagged(&server);
+    let guard = targets.last().unwrap().strip_prefix("pin/rm?arg=").unwrap();
+    assert_eq!(content_of(cid(guard)), Some(cid(ROOT)));
+    let add = format!("pin/add?arg={guard}&arg={ROOT}&recursive=true&progress=true");
+    assert_eq!(targets[1..3], [format!("block/stat?arg={ROOT}"), add]);
+}
+
+#[tokio::test]
+async fn node_that_takes_one_argument_gets_plain_requests() {
+    let pins = Arc::new(Mutex::new(Vec::new()));
+    let stored = pins.clone();
+    let node = scripted_kubo(move |got| {
+        if ["version", "block/stat"].contains(&command(&got.target)) {
+            return recorded("version");
+        }
+        let (first, mut pins) = (
+            got.target.split(['=', '&']).nth(1).unwrap(),
+            stored.lock().unwrap(),
+        );
+        pins.retain(|pin| pin != first);
+        pins.extend((command(&got.target) == "pin/add").then(|| first.to_owned()));
+        plain(200, &format!("{{\"Pins\":[\"{first}\"]}}\n"))
+    });
+    pin(&node, request(PinMode::Recursive)).await.0.unwrap();
+    assert_eq!(*pins.lock().unwrap(), [ROOT]);
+    let node = Kubo {
+        late: Arc::default(),
+        ..node
+    };
+    node.late.found.set(()).unwrap();
+    node.unpin(cid(ROOT)).await.unwrap();
+    assert!(pins.lock().unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn pin_is_unknown_while_an_unpin_of_an_earlier_client_runs() {
+    let ticket = Ticket {
+        key: Ticket::key_of(cid(ROOT)),
+        nonce: 1,
+    };
+    let requests = serde_json::json!([{"Active": true, "Args": [ticket.cid().to_string(), ROOT]}]);
+    let node = scripted_kubo(move |got| match command(&got.target) {
+        "diag/cmds" => plain(200, &requests.to_string()),
+        "pin/rm" => recorded("pin-rm-unpinned"),
+        _ => recorded("pin-ls-arg-stream"),
+    });
+    let node = Kubo {
+        late: Arc::default(),
+        ..node
+    };
+    let error = node.pin_mode(cid(ROOT)).await.unwrap_err().to_string();
+    assert!(error.contains("canceled `pin rm`"), "{error}");
+    node.pin_mode(cid(OTHER)).await.unwrap();
+}
+
+#[tokio::test]
+async fn tickets_and_guards_are_no_content() {
+    let (node, content, nonce) = (scripted_kubo(|_| panic!("request")), cid(ROOT), 1);
+    for reserved in [
+        Guard { content, nonce }.cid(),
+        Ticket { key: 1, nonce }.cid(),
+    ] {
+        let (result, _) = pin(&node, NodePinRequest::new(reserved, PinMode::Recursive, "")).await;
+        assert!(result.unwrap_err().to_string().contains("reserve this CID"));
+    }
 }
 
 #[tokio::test]
@@ -410,7 +373,7 @@ async fn pin_stalls_without_progress_despite_output() {
     assert_eq!(start.elapsed().as_secs(), 120);
 
     let start = Instant::now();
-    let kubo = endless(|n| format!("{{\"Progress\":{}}}\n", (n / 200).min(3)));
+    let kubo = endless(|n| format!("{{\"Progress\":{}}}\n", 2 * (n / 200).min(3) + 1));
     let (result, reported) = pin(&kubo, request(PinMode::Recursive)).await;
     assert!(matches!(result, Err(IpfsError::Stalled(_))), "{result:?}");
     assert_eq!(
@@ -480,7 +443,7 @@ async fn pin_update_is_tried_before_pin_add() {
     let targets = server.targets();
     assert_eq!(targets[1], update);
     assert!(
-        targets.last().unwrap().starts_with("pin/add"),
+        targets.iter().any(|it| command(it) == "pin/add"),
         "{targets:?}"
     );
 }
@@ -501,7 +464,10 @@ async fn updated_pin_gets_new_name() {
             ..NodePinRequest::new(cid(ROOT), PinMode::Recursive, name)
         };
         pin(&kubo(&server), wanted).await.0.unwrap();
-        let last = untagged(&server).pop().unwrap();
+        let last = untagged(&server)
+            .into_iter()
+            .rfind(|it| command(it) != "pin/rm")
+            .unwrap();
         assert_eq!(last.starts_with("pin/add"), is_renamed, "{last}");
         assert_eq!(last.ends_with("name=new"), name == "new", "{last}");
     }
@@ -570,19 +536,23 @@ fn replay_one(name: &'static str) -> Kubo {
 
 #[tokio::test]
 async fn unpin_of_unpinned_cid_returns_not_pinned() {
-    replay_one("pin-rm").unpin(cid(ROOT)).await.unwrap();
+    let unpin = async |steps: Vec<Step>| {
+        let node = scripted_kubo(move |got| match command(&got.target) {
+            "pin/add" => plain(200, "{}"),
+            "pin/ls" => recorded("pin-ls-stream-arg-not-pinned"),
+            _ => steps.clone(),
+        });
+        node.unpin(cid(ROOT)).await
+    };
+    unpin(recorded("pin-rm")).await.unwrap();
     for name in ["pin-rm-unpinned", "pin-rm-indirect"] {
-        let error = replay_one(name).unpin(cid(ROOT)).await.unwrap_err();
-        assert!(matches!(error, IpfsError::NotPinned), "{error:?}");
+        assert_eq!(unpin(recorded(name)).await, Err(IpfsError::NotPinned));
     }
     for text in ["X is not pinned", "X is pinned indirectly under Y"] {
         let body = format!(r#"{{"Message":"{text}","Code":0,"Type":"error"}}"#);
-        let error = scripted_kubo(move |_| plain(500, &body))
-            .unpin(cid(ROOT))
-            .await;
-        assert!(matches!(error, Err(IpfsError::NotPinned)), "{error:?}");
+        assert_eq!(unpin(plain(500, &body)).await, Err(IpfsError::NotPinned));
     }
-    let error = replay_one("pin-add-bad-cid").unpin(cid(ROOT)).await;
+    let error = unpin(recorded("pin-add-bad-cid")).await;
     assert!(matches!(error, Err(IpfsError::Rejected(_))), "{error:?}");
 }
 
@@ -849,6 +819,7 @@ fn slow_to_cancel(queries: usize) -> Arc<ScriptedServer> {
                 *tag = got.target.rsplit('=').next().map(str::to_owned);
                 vec![chunked_head(200), Step::Wait(Duration::from_secs(3600))]
             }
+            "/api/v0/pin/add" if got.target.contains("recursive=false") => plain(200, "{}"),
             "/api/v0/pin/add" => recorded("pin-add-progress-local"),
             "/api/v0/diag/cmds" => {
                 let requests = serde_json::json!([
@@ -883,7 +854,8 @@ async fn pin_is_untouched_until_an_abandoned_request_has_ended() {
         let mut commands = Vec::from_iter(targets.iter().map(|target| command(target)));
         commands.retain(|command| !["version", "block/stat"].contains(command));
         let list = "diag/cmds";
-        assert_eq!(commands, ["pin/add", list, list, list, next, next]);
+        assert_eq!(commands[..4], ["pin/add", list, list, list]);
+        assert!(commands[4..].contains(&next) && !commands[4..].contains(&list));
     }
 }
 

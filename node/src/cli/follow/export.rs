@@ -115,18 +115,12 @@ impl List {
         let (mut lacking, mut unfetched) = (0, 0);
         let has_catalog = follower.status().borrow().published_at.is_some();
         let listed = follower.list(|entry, state| {
-            let is_kept = matches!(state, PinState::Kept | PinState::KeptUnguarded);
-            if !is_kept
-                && !matches!(
-                    state,
-                    PinState::Pinned | PinState::Unguarded | PinState::Surplus
-                )
-            {
+            if !matches!(state, PinState::Pinned | PinState::Kept | PinState::Surplus) {
                 lacking += 1;
                 unfetched += u64::from(matches!(state, PinState::Queued | PinState::NoSize));
                 return Ok(());
             }
-            if is_kept && has_catalog {
+            if state == PinState::Kept && has_catalog {
                 eprintln!("included, although no longer in the catalog: {}", entry.cid);
             }
             pins.push(&line(entry))

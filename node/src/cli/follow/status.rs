@@ -44,15 +44,10 @@ async fn write_list(
     let mut out = BufWriter::new(out);
     let listed = follower.list(|entry, state| {
         let failure = status.failed.iter().find(|pin| pin.cid == entry.cid);
-        let (state, error) =
-            match failure.filter(|_| matches!(state, PinState::Queued | PinState::Unguarded)) {
-                Some(pin) => ("failed".to_owned(), pin.error.as_str()),
-                None if matches!(state, PinState::Unguarded | PinState::KeptUnguarded) => (
-                    state.to_string(),
-                    "it lacks its pin or its guard; a running follower tries to restore it",
-                ),
-                None => (state.to_string(), ""),
-            };
+        let (state, error) = match failure.filter(|_| state == PinState::Queued) {
+            Some(pin) => ("failed".to_owned(), pin.error.as_str()),
+            None => (state.to_string(), ""),
+        };
         let size = if entry.size == 0 {
             "-".to_owned()
         } else {

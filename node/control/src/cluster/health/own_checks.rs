@@ -5,10 +5,10 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use ipfs_cluster_ipfs::{IpfsError, guard_interval};
+use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
     api::overview::{ProblemCode, Severity},
-    id::{Cid, PinSeq},
+    id::PinSeq,
     mutation::{Mutation, is_injected},
     pin::{Pin, PinPhase},
     state::query,
@@ -64,7 +64,6 @@ impl Cluster {
                 self.report_loading(),
                 self.follow_damage(),
                 self.follow_store(),
-                Box::pin(self.follow_late_requests()),
                 self.check_reads(interval),
                 self.check_writes(interval),
                 self.check_progress(),
@@ -163,34 +162,6 @@ impl Cluster {
                 self.0.tracker.compare().await;
             }
         }
-    }
-
-    /// Restores the pins that a late request has removed, and ends their guards in time.
-    async fn follow_late_requests(&self) {
-        loop {
-            sleep(guard_interval(self.0.ipfs.guarded_cids().len())).await;
-            for cid in self.0.ipfs.guarded_cids() {
-                if let Err(error) = self.update_guard(cid).await {
-                    tracing::debug!(%cid, %error, "failed to update guard of pin");
-                }
-            }
-        }
-    }
-
-    async fn update_guard(&self, cid: Cid) -> Result<(), IpfsError> {
-        let held = || async {
-            let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
-            let pin = pin.await.map_err(|e| IpfsError::Rejected(e.to_string()))?;
-            Ok::<_, IpfsError>(pin.filter(|pin| pin.is_held_by(&self.0.local_peer)))
-        };
-        let wanted = Box::pin(async { Ok(held().await?.map(|pin| pin.spec.mode)) });
-        if !self.0.ipfs.update_guard(cid, wanted).await?
-            && let Some(pin) = held().await?
-            && self.own_phase(pin.seq) == Some(PinPhase::Pinned)
-        {
-            self.0.tracker.recover(cid).await;
-        }
-        Ok(())
     }
 
     /// Looks up one pin in each interval. This finds a node that hangs or is empty, but keeps its ID.

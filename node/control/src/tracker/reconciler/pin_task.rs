@@ -186,18 +186,16 @@ impl Reconciler {
         let is_pinned = ipfs_mode.flatten().is_some_and(|m| m.covers(spec.mode));
         let is_running = self.tasks.get(&seq).is_some_and(|t| t.running.is_some());
         let ledger = &self.context.ledger;
-        let is_unguarded = self.context.parts.ipfs.check_guard(spec.cid).is_err();
         if ledger.is_damaged(seq) {
             self.lost_pins.insert(seq.0);
         } else if ipfs_mode == Some(None)
-            && !is_unguarded
             && self.phase(seq) == Some(PinPhase::Pinned)
             && self.lost_pins.insert(seq.0)
         {
             ledger.set_incomplete(seq);
             ledger.report_damage(spec, "the IPFS node lost the pin or some of its blocks");
         }
-        let is_lost = self.lost_pins.contains(seq.0) || is_unguarded;
+        let is_lost = self.lost_pins.contains(seq.0);
         // Only a job finds the size for which the tenants pay.
         let needs_size = self
             .tasks

@@ -1,194 +1,182 @@
-//! Adds and removes the guards in Kubo.
+//! Keeps the content of a pin while `pin/add` replaces that pin.
+//!
+//! Kubo removes an existing recursive pin in order to rename it, and adds it again only after a walk that a closed connection
+//! cancels. `pin/add GUARD CID` first pins a directory with one link to the content, so even a late request brings its own
+//! protection. The price is a second walk through the stored blocks. Kubo replaces a direct pin without a walk.
+//!
+//! A guard counts as the pin of its content. It ends with the unpin, or when its request is over and Kubo has the pin itself.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ipfs_cluster_protocol::{
-    content::{
-        Block, DAG_PB,
-        hash::{IDENTITY, build_cid, inline_data},
-    },
-    id::Cid,
-    pin::PinMode,
-};
+use ipfs_cluster_protocol::{id::Cid, kubo::Guard, pin::PinMode};
 use serde::de;
 
-use super::{Guard, LateRequests, Unanswered};
+use super::{KNOWN_MAX, LateRequests};
 use crate::{
-    IpfsError,
-    kubo::{Kubo, collection::directory_of, rpc::Command},
+    IpfsError, PinProgress,
+    kubo::{Kubo, rpc::Command},
 };
 
-impl Guard {
-    /// Returns the forms of the guard. Each of them suffices.
-    ///
-    /// The second one has an inline CID, which not all nodes accept. It needs no block, so a full disk refuses it only
-    /// when it also refuses an unpin.
-    fn forms(self, cid: Cid) -> Vec<Block> {
-        let prefix = format!("ipfs-cluster-guard-{:x}-", self.nonce);
-        let hashed = directory_of(&[(cid, self.mode)], &prefix);
-        let data = hashed.data.clone();
-        let inline = build_cid(1, DAG_PB, IDENTITY, data.len(), &data);
-        let inline = inline.map(|cid| Block { cid, data });
-        std::iter::once(hashed).chain(inline).collect()
+/// Converts the progress of both walks, apart from the guard's own block, to that of one walk.
+pub(in crate::kubo) fn single_walk(
+    guard: Guard,
+    both: PinProgress,
+    is_fetching: bool,
+) -> PinProgress {
+    let bytes = both.bytes.saturating_sub(guard.block().data.len() as u64);
+    PinProgress {
+        // Each walk counts half, so that the second one is no stall.
+        blocks: both.blocks / 2,
+        bytes: if is_fetching { bytes } else { bytes / 2 },
+    }
+}
+
+/// Nonces of the guards that may have outlasted their request.
+#[derive(Debug, Default)]
+pub(super) struct Guards {
+    nonces: BTreeMap<Cid, BTreeSet<u64>>,
+    count: usize,
+}
+
+impl Guards {
+    pub(super) fn add(&mut self, Guard { content, nonce }: Guard) {
+        if self.count < KNOWN_MAX && self.nonces.entry(content).or_default().insert(nonce) {
+            self.count += 1;
+        }
+    }
+
+    fn remove(&mut self, Guard { content, nonce }: Guard) {
+        if let Some(nonces) = self.nonces.get_mut(&content) {
+            self.count -= usize::from(nonces.remove(&nonce));
+            if nonces.is_empty() {
+                self.nonces.remove(&content);
+            }
+        }
+    }
+
+    /// Returns those of one or all CIDs.
+    pub(super) fn known(&self, cid: Option<Cid>) -> Vec<Guard> {
+        let selected = match cid {
+            Some(cid) => self.nonces.range(cid..=cid),
+            None => self.nonces.range(..),
+        };
+        let guards = selected.flat_map(|(&content, nonces)| {
+            nonces.iter().map(move |&nonce| Guard { content, nonce })
+        });
+        guards.collect()
+    }
+}
+
+/// Guard of a running request. The client remembers it unless [`Self::end`] succeeds.
+pub(in crate::kubo) struct RunningGuard<'a> {
+    late: Option<&'a LateRequests>,
+    pub(in crate::kubo) guard: Guard,
+}
+
+impl RunningGuard<'_> {
+    /// Removes the guard after the result of its request.
+    pub(in crate::kubo) async fn end(mut self, kubo: &Kubo) {
+        if kubo.remove_guard(self.guard).await.is_ok() {
+            self.late = None;
+        }
+    }
+}
+
+impl Drop for RunningGuard<'_> {
+    fn drop(&mut self) {
+        if let Some(late) = self.late {
+            late.guards.lock().add(self.guard);
+        }
     }
 }
 
 impl Kubo {
-    /// Returns the mode of the current guard of a pin. Kubo may have refused that guard.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn guarded_mode(&self, cid: Cid) -> Option<PinMode> {
-        let guard = self.late.as_ref()?.unanswered(cid)?.guards.current?;
-        Some(guard.mode)
+    /// Returns the guard for a new request, if the node takes one.
+    pub(in crate::kubo) async fn begin_guard(
+        &self,
+        content: Cid,
+    ) -> Result<Option<RunningGuard<'_>>, IpfsError> {
+        if self.late.takes_one_argument() {
+            return Ok(None);
+        }
+        let (late, nonce) = (Some(&*self.late), rand::random());
+        let guard = Guard { content, nonce };
+        self.send_blocks(&[guard.block()]).await?;
+        Ok(Some(RunningGuard { late, guard }))
     }
 
-    /// Returns the CIDs of the guards that may exist.
-    pub(in crate::kubo) fn guard_pins(&self) -> BTreeSet<Cid> {
-        let mut pins = BTreeSet::new();
-        if let Some(late) = &self.late {
-            for (cid, Unanswered { guards, .. }) in &late.state.lock().unanswered {
-                let guards = guards.current.iter().chain(&guards.ended);
-                let forms = guards.flat_map(|guard| guard.forms(*cid));
-                pins.extend(forms.map(|form| form.cid));
+    pub(in crate::kubo) async fn has_guard(&self, guard: Guard) -> Result<bool, IpfsError> {
+        let name = self.pin_name(guard.cid(), PinMode::Recursive, false);
+        Ok(name.await?.is_some())
+    }
+
+    /// Returns those of the known guards of a CID that Kubo has. Forgets the others.
+    pub(in crate::kubo) async fn pinned_guards(&self, cid: Cid) -> Result<Vec<Cid>, IpfsError> {
+        let (known, mut pinned) = (self.late.guards.lock().known(Some(cid)), Vec::new());
+        for guard in known {
+            match self.has_guard(guard).await? {
+                true => pinned.push(guard.cid()),
+                false => self.late.guards.lock().remove(guard),
             }
         }
-        pins
+        Ok(pinned)
     }
 
-    /// Returns the mode of a pin, after adding its guard if it needs one.
-    pub(in crate::kubo) async fn guarded_pin_mode(
+    /// Returns the mode of a pin, which a known guard makes recursive.
+    pub(in crate::kubo) async fn held_pin_mode(
         &self,
         cid: Cid,
     ) -> Result<Option<PinMode>, IpfsError> {
-        let found = self.stored_pin_mode(cid).await?;
-        let Some((mode, late)) = found.zip(self.late_requests(cid)) else {
-            return Ok(found);
-        };
-        let _turn = late.turn.lock().await;
-        let Some(request) = late.unanswered(cid).filter(|it| it.may_arrive) else {
-            return Ok(found);
-        };
-        let guard = request
-            .guards
-            .current
-            .filter(|guard| guard.mode.covers(mode));
-        let guard = guard.unwrap_or_else(|| {
-            let nonce = rand::random();
-            late.state
-                .lock()
-                .replace_guard(cid, Some(Guard { mode, nonce }));
-            Guard { mode, nonce }
-        });
-        let refusal = self.add_guard(cid, guard).await?;
-        late.state.lock().set_refusal(cid, refusal);
-        // The request may have arrived before the guard.
-        self.stored_pin_mode(cid).await
-    }
-
-    /// Returns whether Kubo has a form of a guard. A node that refuses inline CIDs lacks that form.
-    async fn has_form(&self, form: Cid) -> Result<bool, IpfsError> {
-        match self.pin_name(form, PinMode::Recursive, false).await {
-            Err(IpfsError::Rejected(_)) if inline_data(&form).is_some() => Ok(false),
-            stored => Ok(stored?.is_some()),
+        // A guard goes only after its pin has come, so it is queried first.
+        match self.pinned_guards(cid).await?.is_empty() {
+            true => self.stored_pin_mode(cid).await,
+            false => Ok(Some(PinMode::Recursive)),
         }
     }
 
-    /// Makes sure that Kubo has one form of a guard. Returns its first error if it refuses all of them.
-    async fn add_guard(&self, cid: Cid, guard: Guard) -> Result<Option<String>, IpfsError> {
-        let (forms, mut refusal) = (guard.forms(cid), None);
-        for form in &forms {
-            if self.has_form(form.cid).await? {
-                return Ok(None);
+    async fn remove_guard(&self, guard: Guard) -> Result<(), IpfsError> {
+        let command = Command::new("pin/rm").with_argument("arg", guard.cid());
+        match self.rpc.post_json(command, self.timeouts.request).await {
+            Ok(de::IgnoredAny) | Err(IpfsError::NotPinned) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Replaces the known guards of one or all CIDs by their pins. Returns the last refusal.
+    pub(super) async fn end_guards(&self, cid: Option<Cid>) -> Result<(), IpfsError> {
+        let (known, mut result) = (self.late.guards.lock().known(cid), Ok(()));
+        for guard in known {
+            match self.end_guard(guard).await {
+                Err(error @ IpfsError::Unreachable(_)) => return Err(error),
+                ended => result = ended.and(result),
             }
         }
-        for form in &forms {
-            match self
-                .send_recorded(("block/put", cid), self.put_pinned(form))
-                .await
-            {
-                Err(IpfsError::Rejected(error)) => refusal = refusal.or(Some(error)),
-                put => return put.map(|()| None),
+        result
+    }
+
+    async fn end_guard(&self, guard: Guard) -> Result<(), IpfsError> {
+        if self.has_guard(guard).await? {
+            let active = self.active_arguments().await?;
+            if active.as_ref().is_some_and(|it| it.contains(&guard.cid())) {
+                return Ok(());
             }
-        }
-        Ok(refusal)
-    }
-
-    /// Implements [`crate::IpfsNode::check_guard`].
-    pub(in crate::kubo) fn guard_refusal(&self, cid: Cid) -> Option<IpfsError> {
-        let request = self.late.as_ref()?.unanswered(cid);
-        let refusal = request.filter(|it| it.may_arrive)?.refusal?;
-        Some(IpfsError::Rejected(format!(
-            "failed to guard the pin against a late request: {refusal}"
-        )))
-    }
-
-    /// Ends the guard of an unpinned CID.
-    pub(in crate::kubo) async fn end_guard(&self, cid: Cid) {
-        if let Some(late) = self.late_requests(cid) {
-            let _turn = late.turn.lock().await;
-            late.state.lock().replace_guard(cid, None);
-            self.remove_ended_guards(late, cid).await;
-        }
-    }
-
-    /// Implements [`crate::IpfsNode::update_guard`].
-    pub(in crate::kubo) async fn follow_guard(
-        &self,
-        cid: Cid,
-        wanted: impl Future<Output = Result<Option<PinMode>, IpfsError>>,
-    ) -> Result<bool, IpfsError> {
-        let Some(late) = self.late_requests(cid) else {
-            return Ok(true);
-        };
-        late.check_stopped().await;
-        self.guarded_pin_mode(cid).await?;
-        let _turn = late.turn.lock().await;
-        let has_arrived = || late.unanswered(cid).is_some_and(|it| !it.may_arrive);
-        let had_arrived = has_arrived();
-        let found = self.stored_pin_mode(cid).await?;
-        if found.is_none() {
-            late.state.lock().set_refusal(cid, None);
-        }
-        let wanted = wanted.await?;
-        let is_kept = wanted.is_none_or(|wanted| found.is_some_and(|mode| mode.covers(wanted)));
-        let ends = (is_kept || self.guarded_mode(cid).is_none()) && had_arrived && has_arrived();
-        if ends || wanted.is_none() && found.is_none() {
-            late.state.lock().replace_guard(cid, None);
-        }
-        if wanted.is_none() && found.is_some() && late.state.lock().take_report(cid) {
-            // Such a pin may also belong to a user of Kubo.
-            let hint = "unless it is your own pin, remove it with `ipfs pin rm` on Kubo";
-            tracing::warn!(%cid, hint, "late request may have left pin in Kubo");
-        }
-        // The CID stays until its guard is gone, so that a failed removal is repeated.
-        if self.remove_ended_guards(late, cid).await && ends && has_arrived() {
-            late.state.lock().unanswered.remove(&cid);
-            let _ = late.save().await;
-        }
-        Ok(is_kept && (wanted.is_none() || self.guard_refusal(cid).is_none()))
-    }
-
-    /// Returns whether all of them are gone.
-    async fn remove_ended_guards(&self, late: &LateRequests, cid: Cid) -> bool {
-        // After a restart, they must not be used again.
-        if late.save().await.is_err() {
-            return false;
-        }
-        let ended = late.unanswered(cid).map(|it| it.guards.ended);
-        for form in ended.iter().flatten().flat_map(|guard| guard.forms(cid)) {
-            let command = Command::new("pin/rm").with_argument("arg", form.cid);
-            let removal = self
-                .rpc
-                .post_json::<de::IgnoredAny>(command, self.timeouts.request);
-            match removal.await {
-                Ok(_) | Err(IpfsError::NotPinned) => {}
-                Err(IpfsError::Rejected(_)) if self.has_form(form.cid).await == Ok(false) => {}
-                Err(error) => {
-                    tracing::debug!(%cid, %error, "failed to remove guard of pin");
-                    return false;
-                }
+            // Without the list of requests, the guard stays until the unpin.
+            let is_over = active.is_some();
+            if self.stored_pin_mode(guard.content).await? != Some(PinMode::Recursive) {
+                // This command keeps the name, removes no other pin, and fails once an unpin has removed the guard.
+                let command = Command::new("pin/update")
+                    .with_argument("arg", guard.cid())
+                    .with_argument("arg", guard.content)
+                    .with_argument("unpin", false);
+                let _: de::IgnoredAny = self.rpc.post_json(command, self.timeouts.unpin).await?;
+                tracing::info!(cid = %guard.content, "completed pin of interrupted request to Kubo");
             }
+            if !is_over {
+                return Ok(());
+            }
+            self.remove_guard(guard).await?;
         }
-        true
+        self.late.guards.lock().remove(guard);
+        Ok(())
     }
 }

@@ -160,9 +160,6 @@ impl Fetch {
         *owned = old.as_ref().map(|old| old.entry.size);
         let before = shared.ipfs.pin_mode(cid).await.map_err(node_error)?;
         let is_pinned = before.is_some_and(|mode| mode.covers(self.entry.mode));
-        if is_pinned && let Err(error) = shared.ipfs.check_guard(cid) {
-            return Err(FetchError::OfPin(error.to_string()));
-        }
         let is_foreign = old.is_none() && !self.adopts;
         if is_foreign && is_pinned {
             return Ok(());
@@ -196,10 +193,7 @@ impl Fetch {
         if let Err(error) = self.pin(shared).await {
             // Otherwise a later pin of the user would pass for this one.
             let after = shared.ipfs.pin_mode(cid).await.map_err(node_error)?;
-            // After a late request, the node may still have the blocks of an owned pin.
-            let is_absent =
-                after.is_none() && before.is_none() && shared.guarded_mode(cid).is_none();
-            if is_absent || old.is_none() && after == before {
+            if after.is_none() && before.is_none() || old.is_none() && after == before {
                 *owned = None;
                 shared.store.write(store::removal(rank).into()).await?;
             }

@@ -25,7 +25,7 @@ use ipfs_cluster_ipfs::{
     kubo::{Kubo, KuboTimeouts},
 };
 use ipfs_cluster_protocol::api::pin::origin;
-use ipfs_cluster_protocol::{catalog::CatalogEntry, content::catalog::Root, id::Cid, pin::PinMode};
+use ipfs_cluster_protocol::{catalog::CatalogEntry, content::catalog::Root, id::Cid};
 use ipfs_cluster_runtime::{env::Env, worker::Tasks};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -92,13 +92,6 @@ impl Shared {
             change(status);
             *status != before
         });
-    }
-
-    fn guarded_mode(&self, cid: Cid) -> Option<PinMode> {
-        match &self.node {
-            Node::Kubo(kubo) => kubo.guarded_mode(cid),
-            Node::Embedded(_) => None,
-        }
     }
 
     async fn set_aside(&self, cause: String) -> Result<(), FollowError> {
@@ -261,10 +254,6 @@ async fn open_node(
             ..KuboTimeouts::default()
         };
         let kubo = Kubo::new(addr.clone(), env, timeouts);
-        let kubo = kubo
-            .with_request_file(&config.dir, env)
-            .await
-            .map_err(FollowError::failed)?;
         return Ok((
             Arc::new(kubo.clone().with_denylist(denylist)),
             Node::Kubo(kubo),

@@ -3,8 +3,6 @@
 //! The newest page comes first, so a new pin does not wait for a long first download. Retries get only half
 //! of the workers, so unavailable content does not delay it either. Their order is random, so none starves.
 
-mod restores;
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
@@ -77,7 +75,7 @@ pub(super) struct Pins<'a> {
     plan: Option<Plan>,
     /// Version of the denylist in the plan.
     rules: u64,
-    /// Pins that the node has listed, but that need an attempt: to adopt, complete or restore them.
+    /// Pins that the node has, but that need an attempt: to adopt or to complete them.
     unfinished: BTreeSet<Rank>,
     /// Whether a pin to adopt has no size yet.
     adoption_waits: bool,
@@ -92,12 +90,9 @@ pub(super) struct Pins<'a> {
     running: BTreeMap<Rank, (u64, Signals)>,
     failures: BTreeMap<Rank, Failure>,
     errors: BTreeMap<Rank, FailedPin>,
-    /// Owned pins that are not selected. Without a plan, none is selected.
+    /// Owned pins that are not selected.
     kept: BTreeSet<Rank>,
     compared_at: Instant,
-    guards_due_at: Instant,
-    /// Errors of the kept pins that lack their pin or their guard.
-    restore_errors: BTreeMap<Rank, String>,
     /// Number of damage reports of the node before the last check.
     checked_damage: u64,
     collection: Collection,
@@ -145,8 +140,6 @@ impl<'a> Pins<'a> {
             errors: BTreeMap::new(),
             kept: BTreeSet::new(),
             compared_at: Instant::now(),
-            guards_due_at: Instant::now(),
-            restore_errors: BTreeMap::new(),
             checked_damage: 0,
             collection: Collection::default(),
         };
@@ -177,7 +170,6 @@ impl<'a> Pins<'a> {
                 self.apply_plan(*adopts).await?;
             }
             if is_tick {
-                self.update_guards().await?;
                 self.unpin_due().await?;
                 self.resume_waiting();
             }
@@ -232,20 +224,12 @@ impl<'a> Pins<'a> {
         self.forget_missing().await.map(|()| true)
     }
 
-    /// Ends the ownership of the pins that the node lacks, unless [`Self::update_guards`] can restore them.
+    /// Ends the ownership of the pins that the node lacks.
     async fn forget_missing(&mut self) -> Result<(), FollowError> {
-        let restorable = self.inventory.restorable(self.shared);
         let Inventory { owned, present, .. } = &self.inventory;
-        let is_missing = |rank: &&Rank| {
-            !present.contains_key(*rank)
-                && !self.running.contains_key(*rank)
-                && !restorable.contains_key(*rank)
-        };
+        let is_missing =
+            |rank: &&Rank| !present.contains_key(*rank) && !self.running.contains_key(*rank);
         let missing = Vec::from_iter(owned.keys().filter(is_missing).copied());
-        let mut doubtful = self.inventory.doubtful(self.shared).into_iter();
-        if doubtful.any(|rank| owned.contains_key(&rank)) {
-            self.guards_due_at = Instant::now();
-        }
         self.release(missing, false).await
     }
 
@@ -289,10 +273,7 @@ impl<'a> Pins<'a> {
     /// Queues the missing pins of a new plan.
     async fn apply_plan(&mut self, adopts: bool) -> Result<(), FollowError> {
         (self.first_attempts, self.retries, self.adoption_waits) = Default::default();
-        self.unfinished.extend(self.inventory.doubtful(self.shared));
-        let restorable = self.inventory.restorable(self.shared);
         let (Some(plan), owned) = (&mut self.plan, &mut self.inventory.owned) else {
-            self.kept = self.inventory.owned.keys().copied().collect();
             return Ok(());
         };
         for slot in &mut plan.slots {
@@ -323,11 +304,7 @@ impl<'a> Pins<'a> {
         self.failures.retain(|rank, _| is_selected(rank));
         self.errors
             .retain(|rank, _| self.failures.contains_key(rank));
-        // The attempt for a pin that has just left may be a large download, and not a restore.
-        let is_unwanted = |rank| {
-            !(is_selected(rank) || self.kept.contains(rank) && restorable.contains_key(rank))
-        };
-        let unselected = self.running.iter().filter(|(rank, _)| is_unwanted(rank));
+        let unselected = self.running.iter().filter(|(rank, _)| !is_selected(rank));
         unselected.for_each(|(_, (_, signals))| signals.stop.cancel());
         let bytes = owned
             .values()
@@ -508,7 +485,7 @@ impl<'a> Pins<'a> {
 
     async fn start_fetches(&mut self, adopts: bool) -> Result<(), FollowError> {
         for (progress, workers) in [(Progress::Queued, WORKERS), (Progress::Retry, WORKERS / 2)] {
-            while self.busy_workers() < workers
+            while self.running.len() < workers
                 && let Some(entry) = self.next_entry(progress).await?
             {
                 self.start_fetch(entry, adopts);
@@ -542,13 +519,8 @@ impl<'a> Pins<'a> {
         };
         self.used = self.used.saturating_add(added);
         self.inventory.overlap.set(&rank, true);
-        self.spawn(fetch, added);
-    }
-
-    fn spawn(&mut self, fetch: Fetch, added: u64) {
-        self.running
-            .insert(fetch.rank, (added, fetch.signals.clone()));
-        self.jobs.spawn(fetch.run(self.shared.clone()));
+        self.running.insert(rank, (added, fetch.signals.clone()));
+        self.jobs.spawn(fetch.run(shared.clone()));
     }
 
     fn finish(
@@ -583,7 +555,6 @@ impl<'a> Pins<'a> {
                 self.unfinished.remove(&rank);
                 self.failures.remove(&rank);
                 self.errors.remove(&rank);
-                self.restore_errors.remove(&rank);
                 slot.iter_mut()
                     .for_each(|slot| slot.cost = owned.unwrap_or(slot.cost));
                 // A direct pin may have become recursive during the attempt.
@@ -593,13 +564,7 @@ impl<'a> Pins<'a> {
                 }
             }
             Err(FetchError::OfFollower(error)) => return Err(error),
-            Err(FetchError::OfPin(error)) if slot.is_none() => {
-                if self.shared.guarded_mode(entry.cid).is_some() {
-                    self.restore_errors
-                        .insert(rank, format!("kept pin {}: {error}", entry.cid));
-                }
-                return Ok(());
-            }
+            Err(FetchError::OfPin(_)) if slot.is_none() => return Ok(()),
             Err(FetchError::OfPin(error)) => {
                 let pause = self
                     .failures
@@ -654,7 +619,10 @@ impl<'a> Pins<'a> {
                 .pinned_bytes
                 .saturating_sub(plan.overlap.of(&Overlap::default(), is_pinned).bytes());
         }
-        counts.kept = self.whole_kept_pins() as u64;
+        counts.kept = match self.plan {
+            Some(_) => self.kept.len(),
+            None => self.inventory.owned.len(),
+        } as u64;
         let kept = self
             .kept
             .iter()
@@ -672,7 +640,7 @@ impl<'a> Pins<'a> {
         let root = self.plan.as_ref().map(|plan| plan.version.cid);
         self.shared.report(|status| {
             (status.pins, status.failed, status.root, status.node_error) =
-                (counts, failed, root, self.restore_problem());
+                (counts, failed, root, None);
             status.lost_until = lost_until;
         });
     }

@@ -155,25 +155,7 @@ impl Inventory {
                 inventory.owned.insert(rank, Owned::default());
             }
         }
-        inventory.remember_guards(shared).await?;
         Ok((inventory, corrections))
-    }
-
-    /// Lets the owned pins outlast a loss of the file with their guards.
-    async fn remember_guards(&self, shared: &Shared) -> Result<(), FollowError> {
-        let super::Node::Kubo(kubo) = &shared.node else {
-            return Ok(());
-        };
-        let mut missing = Vec::new();
-        for rank in self.owned.keys() {
-            if !self.present.contains_key(rank)
-                && let Some(OwnedPin { entry, .. }) = super::fetch::owned_pin(shared, rank).await?
-            {
-                missing.push((entry.cid, entry.mode));
-            }
-        }
-        kubo.remember_guards(&missing).await;
-        Ok(())
     }
 
     async fn read_owned(&mut self, shared: &Shared) -> Result<Vec<Change>, FollowError> {
@@ -233,31 +215,6 @@ impl Inventory {
         self.present
             .get(rank)
             .is_some_and(|present| present.covers(mode))
-    }
-
-    /// Returns the pins that a late request can remove.
-    pub(super) fn guarded(&self, shared: &Shared) -> BTreeMap<Rank, Cid> {
-        let cids = shared.ipfs.guarded_cids().into_iter();
-        cids.map(|cid| (self.rank(&cid), cid)).collect()
-    }
-
-    /// Returns those of them that the node has had. A guard keeps their blocks, unless Kubo has refused it.
-    pub(super) fn restorable(&self, shared: &Shared) -> BTreeMap<Rank, PinMode> {
-        let guarded = self.guarded(shared).into_iter();
-        guarded
-            .filter_map(|(rank, cid)| Some((rank, shared.guarded_mode(cid)?)))
-            .collect()
-    }
-
-    /// Returns those of them that count as no copy, because they lack their pin or their guard.
-    pub(super) fn doubtful(&self, shared: &Shared) -> BTreeSet<Rank> {
-        let is_doubtful = |(rank, cid): &(Rank, Cid)| {
-            let found = self.present.get(rank).copied();
-            shared.guarded_mode(*cid).is_some()
-                && !shared.ipfs.is_copy(*cid, found, PinMode::Direct)
-        };
-        let guarded = self.guarded(shared).into_iter();
-        guarded.filter(is_doubtful).map(|(rank, _)| rank).collect()
     }
 
     /// Returns the slot of an entry, or the reason why it can get none.
@@ -357,34 +314,16 @@ impl Inventory {
     ) -> Result<(), FollowError> {
         let changed = || FollowError::failed("the catalog has just changed; try again");
         let mut seen = Vec::new();
-        let plan = match shared.version() {
-            Some(version) => Some(self.select(shared, version).await?.ok_or_else(changed)?),
-            None => None,
-        };
-        let doubtful = self.doubtful(shared);
-        let checked = |rank: &Rank, state| match doubtful.contains(rank) {
-            true if state == PinState::Kept => PinState::KeptUnguarded,
-            true => PinState::Unguarded,
-            false => state,
-        };
-        // An export copies these pins, or reports them as incomplete.
-        for (rank, mode) in self.restorable(shared) {
-            if self.owned.contains_key(&rank) {
-                self.present.entry(rank).or_insert(mode);
-            }
-        }
-        if let Some(plan) = plan {
+        if let Some(version) = shared.version() {
+            let plan = self.select(shared, version).await?.ok_or_else(changed)?;
             for (id, page) in plan.version.pages.iter().zip(0..) {
                 for entry in read_page(shared, id).await?.ok_or_else(changed)? {
                     let rank = self.rank(&entry.cid);
                     let state = match plan.position(&rank).map(|at| plan.slots[at]) {
                         Some(slot) if slot.page != page => continue,
-                        Some(slot) if slot.progress == Progress::Pinned => {
-                            checked(&rank, PinState::Pinned)
-                        }
-                        Some(_) if self.has(&rank, entry.mode) => PinState::Unguarded,
+                        Some(slot) if slot.progress == Progress::Pinned => PinState::Pinned,
                         Some(_) => PinState::Queued,
-                        None if self.has(&rank, entry.mode) => checked(&rank, PinState::Surplus),
+                        None if self.has(&rank, entry.mode) => PinState::Surplus,
                         None => self
                             .candidate(shared, &entry)
                             .err()
@@ -398,11 +337,9 @@ impl Inventory {
         seen.iter().for_each(|rank| _ = self.present.remove(rank));
         let scan = shared.store.scan(OWNED, |key, value| {
             let entry = store::decode::<OwnedPin>(value)?.entry;
-            match Rank::try_from(key) {
-                Ok(rank) if self.has(&rank, entry.mode) => {
-                    each(entry, checked(&rank, PinState::Kept))
-                }
-                _ => Ok(()),
+            match Rank::try_from(key).is_ok_and(|rank| self.has(&rank, entry.mode)) {
+                true => each(entry, PinState::Kept),
+                false => Ok(()),
             }
         });
         scan.await

@@ -42,7 +42,7 @@ pub struct FollowStatus {
     pub failed: Vec<FailedPin>,
     /// Reason why the stored catalog may be outdated.
     pub catalog_error: Option<String>,
-    /// Error of the IPFS node, of the database, or of the restore of a kept pin.
+    /// Error of the IPFS node or of the database.
     pub node_error: Option<String>,
 }
 
@@ -109,19 +109,12 @@ pub enum PinState {
     NoSize,
     /// A denylist of the follower refuses the pin.
     Denied,
-    /// Kubo has had the pin, but has refused its guard or lost it to a late request.
-    #[doc(hidden)]
-    Unguarded,
-    /// Like `Unguarded`, for a pin that has left the catalog.
-    #[doc(hidden)]
-    KeptUnguarded,
 }
 
 impl fmt::Display for PinState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Pinned => "pinned",
-            Self::Unguarded | Self::KeptUnguarded => "failed",
             Self::Queued => "queued",
             Self::Kept | Self::Surplus => "kept",
             Self::OverBudget => "no-room",
