@@ -354,9 +354,7 @@ impl CommandContext {
     async fn name_of(&self, id: &PeerId) -> String {
         let members = members(&self.client).await.unwrap_or_default();
         let member = members.into_iter().find(|member| member.id == *id);
-        let name = member.map(|member| member.name);
-        name.filter(|name| !name.is_empty())
-            .unwrap_or_else(|| id.to_string())
+        id.label(&member.map(|member| member.name).unwrap_or_default())
     }
 
     pub(super) async fn repair(

@@ -67,10 +67,7 @@ pub(super) fn find_peer(peers: &[NamedPeer], name: &str) -> Result<PeerId, Comma
     match matching.as_slice() {
         [peer] => Ok(peer.id.clone()),
         [] => {
-            let labels = peers.iter().map(|peer| match peer.name.as_str() {
-                "" => peer.id.to_string(),
-                name => name.to_owned(),
-            });
+            let labels = peers.iter().map(|peer| peer.id.label(&peer.name));
             let text = format!("no peer is named {name:?}");
             error(text, format!("use one of {}", list(labels)))
         }

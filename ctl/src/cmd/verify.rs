@@ -2,9 +2,16 @@
 
 use std::time::Duration;
 
+use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::Error;
-use ipfs_cluster_protocol::api::verify::{
-    PeerVerification, Verification, VerifySelection, VerifyState,
+use ipfs_cluster_protocol::{
+    api::{
+        overview::ReplicaClass,
+        query::Query,
+        tally::Tally,
+        verify::{PeerVerification, Verification, VerifySelection, VerifyState},
+    },
+    id::Cid,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -26,7 +33,7 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, clap::Args)]
 #[command(
     mut_arg("peer", |arg| arg.help("Only hash the copies on the peer with this name or ID")),
-    after_help = "Exit code 4: a copy stays damaged or was not read. The peers continue after \
+    after_help = "Exit code 4: a copy stays damaged or was not read, or a pin has none. The peers continue after \
         Ctrl-C and after their restart, within repair.pins_per_second or 100 pins per second."
 )]
 pub(crate) struct VerifyArgs {
@@ -67,18 +74,45 @@ impl CommandContext {
             true => self.client.verification(&selection).await?,
             false => self.start_verification(&selection).await?,
         };
-        if args.wait || limit.is_some() || !(args.status || args.cids.is_empty()) {
+        let waits = args.wait || limit.is_some() || !(args.status || args.cids.is_empty());
+        if waits {
             let followed = self.follow_verification(&selection, &mut found);
             let waited = match limit {
                 None => Ok(followed.await),
                 Some(limit) => timeout(limit, followed).await,
             };
             waited.unwrap_or(Err(CommandError::WaitTimeout("the verification")))?;
-            self.encoding.print(&found)?;
-            return Ok(exit_reason(&found, &selection, false));
         }
         self.encoding.print(&found)?;
-        Ok(exit_reason(&found, &selection, true))
+        let reason = exit_reason(&found, &selection, !waits);
+        if found.copies().pending > 0
+            && let Some(cid) = self.pin_without_copy(&selection).await?
+        {
+            eprintln!("{cid} has no copy to verify; see `ipfs-cluster-ctl pin explain {cid}`");
+            return Ok(ExitReason::ProblemFound);
+        }
+        Ok(reason)
+    }
+
+    /// Returns a selected pin that no peer has fetched yet.
+    async fn pin_without_copy(&self, selection: &VerifySelection) -> Result<Option<Cid>, Error> {
+        let mut pins = match selection.cids.as_slice() {
+            [] => {
+                let mut conditions = selection.conditions.clone();
+                conditions.replicas.get_or_insert(ReplicaClass::Pending);
+                let mut query = Query::default();
+                conditions.add_to(&mut query);
+                self.client.select_statuses(&query).await?.pins
+            }
+            cids => self.client.status_of_cids(cids, false).await?,
+        };
+        while let Some(pin) = pins.try_next().await? {
+            let tally = Tally::of_statuses(None, pin.peer_map.values().map(|peer| peer.status));
+            if !tally.holders.is_empty() && tally.copies() == 0 {
+                return Ok(Some(pin.cid));
+            }
+        }
+        Ok(None)
     }
 
     /// Starts a verification. Names the first CID that is not pinned.

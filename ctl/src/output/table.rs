@@ -60,12 +60,9 @@ impl Table {
     }
 }
 
-/// Returns the name of a peer, or its ID if it has no name.
+/// Returns the label of a peer for a terminal.
 pub(crate) fn peer_label(id: &PeerId, name: &str) -> String {
-    match name {
-        "" => id.to_string(),
-        name => printable(name),
-    }
+    printable(&id.label(name))
 }
 
 #[cfg(test)]

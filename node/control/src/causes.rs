@@ -10,6 +10,7 @@ use std::{fmt, time::Duration};
 use ipfs_cluster_ipfs::embedded::STORAGE_LIMIT_KEY;
 use ipfs_cluster_protocol::{
     api::{
+        explain::PinCause,
         failure::PinFailure,
         steps::{Unplaced, make_room},
     },
@@ -17,7 +18,7 @@ use ipfs_cluster_protocol::{
     units::{format_size, format_span},
 };
 
-use crate::monitor::Storage;
+use crate::{monitor::Storage, tracker::UNPIN_DISABLED};
 
 /// Number of peers that a text names.
 pub(crate) const NAMED_PEERS_MAX: usize = 5;
@@ -47,10 +48,41 @@ pub(crate) fn with_doubt(message: &str, peer_name: &str) -> String {
     format!("{message}, but {peer_name} {UNASSIGNED_DAMAGE}")
 }
 
+/// Failure that says nothing about the content.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum LocalFault {
+    Disk,
+    /// A request may not have reached the IPFS node.
+    Proxy,
+}
+
+impl LocalFault {
+    pub(crate) fn of(failure: &PinFailure) -> Option<Self> {
+        let disk = failure.is_of_disk().then_some(Self::Disk);
+        disk.or(failure.is_of_proxy().then_some(Self::Proxy))
+    }
+
+    pub(crate) fn cause(self) -> PinCause {
+        match self {
+            Self::Disk => PinCause::DiskFull,
+            Self::Proxy => PinCause::IpfsUnreachable,
+        }
+    }
+
+    pub(crate) fn step(self, peers: &str) -> String {
+        match self {
+            Self::Disk => check_disks(peers),
+            Self::Proxy => format!(
+                "check that Kubo runs on {peers}, and that each proxy before it allows this request"
+            ),
+        }
+    }
+}
+
 /// State of a pin that had a copy, and has none now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Loss {
-    /// A disk or a proxy keeps a holder from making the pin. It may have all of the blocks.
+    /// A [`LocalFault`] keeps a holder from making the pin. It may have all of the blocks.
     Unconfirmed,
     Lost,
 }
@@ -58,12 +90,9 @@ pub(crate) enum Loss {
 impl Loss {
     /// Judges a pin by the errors of its holders.
     pub(crate) fn of<'a>(failures: impl IntoIterator<Item = &'a PinFailure>) -> Self {
-        match failures
-            .into_iter()
-            .any(|it| it.is_of_disk() || it.is_of_proxy())
-        {
-            true => Self::Unconfirmed,
-            false => Self::Lost,
+        match failures.into_iter().find_map(LocalFault::of) {
+            Some(_) => Self::Unconfirmed,
+            None => Self::Lost,
         }
     }
 
@@ -139,11 +168,6 @@ pub(crate) fn check_disks(peers: &str) -> String {
     format!("check the free space, the mount and the permissions of the disks of {peers}")
 }
 
-/// Returns the next step if a request may not have reached the IPFS node.
-fn check_proxies(peers: &str) -> String {
-    format!("check that Kubo runs on {peers}, and that each proxy before it allows this request")
-}
-
 /// Returns the next step for the pins that the repair cannot place.
 pub(crate) fn place_stuck_pins() -> String {
     let step = make_room(Unplaced::Any);
@@ -202,9 +226,9 @@ pub(crate) fn step_for_failure(failure: &PinFailure, peers: &str) -> Option<Step
             "pin a directory without the denied file, or remove the rule: ipfs-cluster-ctl deny \
              rm PATH",
         ),
-        _ if failure.is_of_disk() => check_disks(peers).into(),
-        _ if failure.is_of_proxy() => check_proxies(peers).into(),
-        PinFailure::Stalled { .. } | PinFailure::Other(_) => return None,
+        PinFailure::Stalled { .. } | PinFailure::Other(_) => {
+            LocalFault::of(failure)?.step(peers).into()
+        }
     })
 }
 
@@ -264,6 +288,21 @@ impl Finding {
             format!("{peer} cannot reach its IPFS node{lasted}: {error}"),
             format!("start the IPFS node of {peer}"),
         )
+    }
+
+    /// Describes failed unpins by one of their errors, which may be unknown.
+    pub(crate) fn failed_unpin(peer: &str, pins: &str, error: &str) -> Self {
+        let message = format!("{peer} fails to unpin {pins}, and may still store the content");
+        let list = "list the removed pins: ipfs-cluster-ctl --json status --filter unpin_error";
+        let step = match LocalFault::of(&PinFailure::parse(error)) {
+            Some(fault) => fault.step(peer),
+            None if error == UNPIN_DISABLED => format!("set unpin_disable to false on {peer}"),
+            None => format!("check the IPFS node of {peer}; {list}"),
+        };
+        match error {
+            "" => Self::new(message, step),
+            _ => Self::new(format!("{message}; last error: {error}"), step),
+        }
     }
 
     /// Describes a nearly full peer. `can_drain` tells whether other peers can take its pins.

@@ -1,5 +1,7 @@
 //! Counts the reported copies of one pin. The replica index of a peer counts many pins at once.
 
+use std::ops::{BitAnd, BitOr, BitXor};
+
 use ipfs_cluster_core::pin::Holders;
 
 use super::{
@@ -66,6 +68,37 @@ pub struct Tally {
     pub has_lost_holder: bool,
     /// Whether the pin had lost all copies at the last count.
     pub was_lost: bool,
+}
+
+/// Facts that decide a class: as `bool` for one pin, or as bitmaps for many.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct Evidence<S> {
+    /// The pin exists.
+    pub all: S,
+    /// Holders that are up have the minimum of copies.
+    pub replicated: S,
+    /// A holder that is up has a copy.
+    pub readable: S,
+    /// A holder that is up may have a copy that it has not reported.
+    pub uncertain: S,
+    /// A holder that is down may have a copy.
+    pub held_by_silent: S,
+    /// A holder is down or removed.
+    pub lacks_holder: S,
+}
+
+impl<S: Clone + BitAnd<Output = S> + BitOr<Output = S> + BitXor<Output = S>> Evidence<S> {
+    /// Returns the classes in the order of [`ReplicaClass::ALL`]. A `lost` pin has no copy any more.
+    pub fn classes(self, lost: S) -> [S; 4] {
+        let minus = |pins: S, other: S| pins.clone() ^ (pins & other);
+        let others = minus(self.all, self.replicated.clone());
+        let unreadable = minus(self.held_by_silent, self.readable.clone() | self.uncertain);
+        let unavailable = others.clone() & (unreadable | lost);
+        let under_replicated = others.clone() & self.readable & self.lacks_holder;
+        let pending = minus(others, unavailable.clone() | under_replicated.clone());
+        [self.replicated, pending, under_replicated, unavailable]
+    }
 }
 
 fn saturate(count: usize) -> u32 {
@@ -158,15 +191,19 @@ impl Tally {
                 h.is_up == is_up && matches!(h.copy, CopyState::Whole | CopyState::Unknown)
             }) > 0
         };
-        let lacks_holder = self.has_lost_holder || self.count(|holder| !holder.is_up) > 0;
-        if self.copies() >= self.minimum() {
-            ReplicaClass::Replicated
-        } else if self.is_lost() || may_hold(false) && !may_hold(true) {
-            ReplicaClass::Unavailable
-        } else if self.copies() > 0 && lacks_holder {
-            ReplicaClass::UnderReplicated
-        } else {
-            ReplicaClass::Pending
-        }
+        let evidence = Evidence {
+            all: true,
+            replicated: self.copies() >= self.minimum(),
+            readable: self.copies() > 0,
+            uncertain: may_hold(true),
+            held_by_silent: may_hold(false),
+            lacks_holder: self.has_lost_holder || self.count(|holder| !holder.is_up) > 0,
+        };
+        let mut classes = ReplicaClass::ALL
+            .into_iter()
+            .zip(evidence.classes(self.is_lost()));
+        classes
+            .find_map(|(class, applies)| applies.then_some(class))
+            .unwrap_or(ReplicaClass::Pending)
     }
 }

@@ -78,6 +78,16 @@ impl PeerId {
         }))
     }
 
+    /// Returns the name of this peer, or its ID if the name is empty.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn label(&self, name: &str) -> String {
+        match name {
+            "" => self.to_string(),
+            name => name.to_owned(),
+        }
+    }
+
     /// Returns the multihash.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {

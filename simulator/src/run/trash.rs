@@ -9,7 +9,7 @@ use super::{Run, violated};
 use crate::{
     invariants::Violation,
     observe::Observation,
-    scenario::{FULL_STORE_BYTES, Scenario, TrashConfig},
+    scenario::{FULL_STORE_BYTES, IpfsFault, Scenario, TrashConfig},
     workload::{self, BALLAST, Stage, TrashFiles},
     world::HostId,
 };
@@ -36,13 +36,16 @@ impl TrashWatch {
 impl Run {
     /// Fails if a client has found a violation. Marks the files that the cluster may lose.
     pub(super) fn check_trash_clients(&self) -> Result<(), Violation> {
+        // A full Kubo node collects by itself, and does not know the trash.
+        let mut faults = self.kubos.values().map(|kubo| kubo.node.fault());
+        let is_collecting = self.workload.is_collecting() || faults.any(|it| it == IpfsFault::Full);
         let mut files = self.workload.trash_files().lock();
         for file in files.values_mut() {
             file.violation.take().map_or(Ok(()), Err)?;
             if !file.is_finished {
                 file.may_be_lost |= file.started_at <= self.data_lost_at
                     || !self.undrained.is_empty()
-                    || file.stage < Stage::Stored && self.workload.is_collecting();
+                    || file.stage < Stage::Stored && is_collecting;
             }
         }
         Ok(())

@@ -4,7 +4,7 @@
 use std::{fs, time::Duration};
 
 use ipfs_cluster_tests::{
-    Cluster, Peer, Setup, blocks, corrupt::flip_stored_bit, http, random_bytes, wait_until,
+    Cluster, Peer, Setup, blocks, corrupt::flip_stored_bit, http, random_bytes, stubs, wait_until,
 };
 
 use crate::{add, cat, get, id, run_test, single_peer};
@@ -126,8 +126,8 @@ fn root_with_lost_shard_is_lost() {
             lost.contains(root) && whole.lines().all(|line| line.contains("SHARD-PIN")),
             "{whole}{lost}"
         );
-        // The list of the shards is whole itself.
-        assert_eq!(pins["replicated"], whole.lines().count() + 1, "{pins}");
+        assert!(lost.contains("CLUSTERDAG-PIN"), "{lost}");
+        assert_eq!(pins["replicated"], whole.lines().count(), "{pins}");
     });
 }
 
@@ -147,6 +147,21 @@ fn overview_counts_the_damage_that_a_verification_has_just_found() {
             ""
         );
         assert_eq!(get(peer, "/overview").await["pins"]["replicated"], 0);
+    });
+}
+
+#[test]
+fn verification_fails_while_one_pin_has_no_copy() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, missing) = (&cluster.peers[0], stubs::cid(1).to_string());
+        let whole = add(peer, "", &random_bytes(1000)).await;
+        assert_eq!(peer.ctl(&["pin", "add", "--no-status", &missing]).0, 0);
+        for args in [&["verify", "--wait"][..], &["verify", &whole, &missing]] {
+            let (code, _, note) = peer.ctl(args);
+            assert!(code == 4 && note.contains(&missing), "{code} {note}");
+        }
+        assert_eq!(peer.ctl(&["verify", &whole]).0, 0);
     });
 }
 

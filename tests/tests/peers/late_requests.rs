@@ -6,15 +6,14 @@ use std::{
     time::Duration,
 };
 
-use futures::StreamExt;
+use futures::TryStreamExt;
 use ipfs_cluster_ipfs::IpfsNode;
-use ipfs_cluster_protocol::pin::PinMode;
-use ipfs_cluster_runtime::env::real;
+use ipfs_cluster_protocol::{id::Cid, kubo::Guard, pin::PinMode};
 use ipfs_cluster_tests::{Cluster, Follower, Setup, http, random_bytes, run_test, wait_until};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, copy},
     net::{TcpListener, TcpStream},
-    sync::{Semaphore, mpsc},
+    sync::mpsc,
     time::timeout,
 };
 
@@ -23,39 +22,39 @@ use crate::kubo::KuboDaemon;
 const REFUSAL: &str = "HTTP/1.1 500 Error\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n\
                        {\"Message\":\"no space left on device\"}";
 
-/// Parts of the requests for all guards, and for those that need a block.
-const GUARDS: &str = "&pin=true";
-const HASHED_GUARDS: &str = "sha2-256&pin=true";
-
-/// Proxy of Kubo. It ends the first connection with a text, and keeps its request.
+/// Proxy of Kubo. It ends the next connection with a text, and keeps its request.
 struct Relay {
     address: String,
     kept: mpsc::Receiver<Vec<u8>>,
-    refused: Arc<Mutex<Option<&'static str>>>,
+    rules: Arc<Mutex<Rules>>,
+}
+
+#[derive(Default)]
+struct Rules {
+    kept: Option<String>,
+    refused: Option<&'static str>,
 }
 
 impl Relay {
-    async fn start(kubo: &KuboDaemon, text: &'static str) -> Self {
+    async fn start(kubo: &KuboDaemon) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let ((keep, kept), refused) = (mpsc::channel(1), Arc::new(Mutex::new(None)));
-        tokio::spawn(relay(
-            listener,
-            kubo.api_port(),
-            text,
-            keep,
-            refused.clone(),
-        ));
+        let ((keep, kept), rules) = (mpsc::channel(1), Arc::default());
+        tokio::spawn(relay(listener, kubo.api_port(), keep, Arc::clone(&rules)));
         Self {
             address: format!("/ip4/127.0.0.1/tcp/{port}"),
             kept,
-            refused,
+            rules,
         }
+    }
+
+    fn keep(&self, text: &str) {
+        self.rules.lock().unwrap().kept = Some(text.to_owned());
     }
 
     /// Responds to the requests with a text as a full disk does.
     fn refuse(&self, text: Option<&'static str>) {
-        *self.refused.lock().unwrap() = text;
+        self.rules.lock().unwrap().refused = text;
     }
 
     async fn request(&mut self) -> Vec<u8> {
@@ -67,26 +66,24 @@ impl Relay {
 async fn relay(
     listener: TcpListener,
     port: u16,
-    text: &'static str,
     kept: mpsc::Sender<Vec<u8>>,
-    refused: Arc<Mutex<Option<&'static str>>>,
+    rules: Arc<Mutex<Rules>>,
 ) {
-    let first = Arc::new(Semaphore::new(1));
     while let Ok((mut client, _)) = listener.accept().await {
         let mut node = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-        let (first, kept, refused) = (first.clone(), kept.clone(), refused.clone());
+        let (kept, rules) = (kept.clone(), rules.clone());
         tokio::spawn(async move {
             let (mut client, mut node) = (client.split(), node.split());
             let requests = async {
                 let mut bytes = vec![0; 65_536];
                 while let Ok(count @ 1..) = client.0.read(&mut bytes).await {
                     let request = &bytes[..count];
-                    let has = |text| String::from_utf8_lossy(request).contains(text);
-                    if has(text) && first.forget_permits(1) == 1 {
+                    let has = |text: &str| String::from_utf8_lossy(request).contains(text);
+                    if rules.lock().unwrap().kept.take_if(|it| has(it)).is_some() {
                         kept.send(request.to_vec()).await.unwrap();
                         break;
                     }
-                    if refused.lock().unwrap().is_some_and(has) {
+                    if rules.lock().unwrap().refused.is_some_and(has) {
                         return true;
                     }
                     let _ = node.1.write_all(request).await;
@@ -106,176 +103,175 @@ async fn relay(
     }
 }
 
-async fn deliver(kubo: &KuboDaemon, request: &[u8]) {
+async fn deliver(kubo: &KuboDaemon, request: &[u8]) -> TcpStream {
     let mut late = TcpStream::connect(("127.0.0.1", kubo.api_port()))
         .await
         .unwrap();
     late.write_all(request).await.unwrap();
     late.read_u8().await.unwrap();
+    late
 }
 
-/// Checks that a collection keeps the blocks of a removed pin, and that the pin returns.
-async fn assert_survives(kubo: &KuboDaemon, cid: &str) {
+/// Has the effect of a `pin/add` that Kubo cancels during its last walk.
+fn cancel_late_pin(kubo: &KuboDaemon, request: &[u8], cid: &str) {
+    let request = String::from_utf8_lossy(request);
+    let value = |key| request.split(key).nth(1)?.split(['&', ' ']).next();
+    let name = format!("--name={}", value("&name=").unwrap_or_default());
+    kubo.run(&[
+        "pin",
+        "add",
+        &name.replace("%20", " "),
+        value("?arg=").unwrap(),
+    ]);
+    kubo.run(&["pin", "rm", cid]);
+}
+
+fn assert_survives(kubo: &KuboDaemon, cid: &str) {
     kubo.run(&["repo", "gc"]);
     kubo.run(&["dag", "stat", "--offline", cid]);
-    wait_for_pin(kubo, cid).await;
 }
 
-async fn wait_for_pin(kubo: &KuboDaemon, cid: &str) {
-    wait_until("restored pin", Duration::from_secs(60), || {
-        let pins = kubo.run(&["pin", "ls", "--type=recursive"]);
-        ready(pins.contains(cid).then_some(()).ok_or(pins))
+/// Waits until Kubo has a pin, and neither a ticket nor a guard.
+async fn wait_for_only_pin(kubo: &KuboDaemon, cid: &str) {
+    wait_until("only the pin", Duration::from_secs(60), || {
+        let list = |mode| kubo.run(&["pin", "ls", "--quiet", "--type", mode]);
+        let pins = list("recursive") + &list("direct");
+        let is_alone = pins.contains(cid) && !pins.contains("bafya") && !pins.contains("bafkqa");
+        ready(is_alone.then_some(()).ok_or(pins))
     })
     .await;
 }
 
-pub(crate) fn collect_after_late_request() {
+async fn start_peer(relay: &Relay) -> Cluster {
+    Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &relay.address)).await
+}
+
+/// Returns a request that unpins a CID, and lets no later one pass.
+async fn hold_unpin(relay: &mut Relay, cluster: &Cluster, cid: &str) -> Vec<u8> {
+    relay.keep(&format!("&arg={cid} "));
+    relay.refuse(Some("pin/rm"));
+    assert_eq!(
+        cluster.peers[0].ctl(&["pin", "rm", "--no-status", cid]).0,
+        0
+    );
+    relay.request().await
+}
+
+pub(crate) fn late_unpin_has_no_effect() {
     run_test(async {
-        for (command, is_killed) in [("pin/add", false), ("pin/rm", false), ("pin/rm", true)] {
+        for is_replaced in [false, true] {
             let kubo = KuboDaemon::offline();
-            let mut relay = Relay::start(&kubo, command).await;
-            let mut cluster =
-                Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &relay.address)).await;
-            let peer = &cluster.peers[0];
-            let cid = http::add(peer.rest_port(), "", &random_bytes(400_000)).await;
-            if command == "pin/rm" {
-                assert_eq!(peer.ctl(&["pin", "rm", "--no-status", &cid]).0, 0);
-            }
-            let request = relay.request().await;
-            if is_killed {
+            let mut relay = Relay::start(&kubo).await;
+            let mut cluster = start_peer(&relay).await;
+            let cid = http::add(cluster.peers[0].rest_port(), "", &random_bytes(400_000)).await;
+            let request = hold_unpin(&mut relay, &cluster, &cid).await;
+            if is_replaced {
                 cluster.peers[0].kill();
-                cluster.restart(0).await;
+                cluster = start_peer(&relay).await;
             }
+            // The pin is no copy while its ticket stays.
             let peer = &cluster.peers[0];
-            assert_eq!(peer.ctl(&["pin", "add", "--wait", &cid]).0, 0);
-            // `replace-kubo` leaves the guard behind.
-            let env = real::env();
-            let client = kubo
-                .client()
-                .with_request_file(&peer.dir, &env)
-                .await
-                .unwrap();
-            let pins = client.named_pins(PinMode::Recursive).await.unwrap();
-            let all = kubo.run(&["pin", "ls", "--type=recursive"]);
-            assert_eq!(pins.count().await + 1, all.lines().count(), "{all}");
-
-            if command == "pin/rm" {
-                deliver(&kubo, &request).await;
-            } else {
-                // The request has this effect if Kubo cancels it at the wrong moment.
-                kubo.run(&["pin", "rm", &cid]);
+            assert_eq!(peer.ctl(&["pin", "add", "--no-status", &cid]).0, 0);
+            cluster.wait_for_status(0, &cid, "pin_error", 1).await;
+            for command in [&["overview"][..], &["pin", "explain", &cid]] {
+                peer.wait_for_ctl(command, "check the free space").await;
             }
-            assert_survives(&kubo, &cid).await;
+            relay.refuse(None);
+            peer.ctl(&["recover", &cid]);
             cluster.wait_for_status(0, &cid, "pinned", 1).await;
-            assert_eq!(peer.ctl(&["pin", "rm", "--wait", &cid]).0, 0);
-            kubo.run(&["repo", "gc"]);
-            assert!(kubo.client().lacks_block(cid.parse().unwrap()).await);
+            deliver(&kubo, &request).await;
+            assert_survives(&kubo, &cid);
+            wait_for_only_pin(&kubo, &cid).await;
         }
     });
 }
 
-pub(crate) fn pin_without_guard_is_no_copy() {
+pub(crate) fn failed_unpin_is_reported() {
     run_test(async {
         let kubo = KuboDaemon::offline();
-        let mut relay = Relay::start(&kubo, "pin/rm").await;
-        let mut cluster =
-            Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &relay.address)).await;
-        let data = random_bytes(400_000);
-        let cid = http::add(cluster.peers[0].rest_port(), "", &data).await;
-        let run = |cluster: &Cluster, command, flag| {
-            let result = cluster.peers[0].ctl(&["pin", command, flag, &cid]);
-            assert_eq!(result.0, 0, "{result:?}");
-        };
-        relay.refuse(Some(GUARDS));
-        run(&cluster, "rm", "--no-status");
-        relay.request().await;
-        run(&cluster, "add", "--no-status");
-        let error = "failed to guard the pin against a late request";
-        cluster.peers[0]
-            .wait_for_ctl(&["status", &cid], error)
-            .await;
-        for command in [&["overview"][..], &["pin", "explain", &cid]] {
-            cluster.peers[0]
-                .wait_for_ctl(command, "check the free space")
-                .await;
-        }
-        cluster.peers[0].kill();
-        cluster.restart(0).await;
-        cluster.peers[0]
-            .wait_for_ctl(&["status", &cid], error)
-            .await;
-
-        let response = http::upload(cluster.peers[0].rest_port(), "/add", &data)
-            .await
-            .unwrap();
-        assert!(
-            response
-                .header("x-stream-error")
-                .unwrap_or_default()
-                .contains(error),
-            "{response:?}"
-        );
-
-        relay.refuse(Some("pin/rm"));
-        run(&cluster, "rm", "--no-status");
-        let failed = ["status", "--filter", "unpin_error"];
-        cluster.peers[0].wait_for_ctl(&failed, &cid).await;
-        cluster.peers[0]
-            .wait_for_ctl(&["overview"], "fails to unpin 1 pin")
-            .await;
-        let (_, _, note) = cluster.peers[0].ctl(&["status", "--failing"]);
-        assert!(note.contains(&format!("fails to unpin {cid}")), "{note}");
-
-        // A refused guard does not prevent an unpin.
-        relay.refuse(Some(GUARDS));
-        cluster.peers[0].ctl(&["recover", &cid]);
-        cluster.peers[0]
-            .wait_for_ctl(&["status", &cid], "UNPINNED")
-            .await;
-        assert!(!kubo.run(&["pin", "ls", "--type=recursive"]).contains(&cid));
-        relay.refuse(None);
-        run(&cluster, "add", "--wait");
-    });
-}
-
-/// Kubo's database of pins accepts writes for longer than its blocks do.
-pub(crate) fn guard_without_space_for_a_block() {
-    run_test(async {
-        let kubo = KuboDaemon::offline();
-        let mut relay = Relay::start(&kubo, "pin/rm").await;
-        let mut cluster =
-            Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &relay.address)).await;
+        let mut relay = Relay::start(&kubo).await;
+        let cluster = start_peer(&relay).await;
         let peer = &cluster.peers[0];
         let cid = http::add(peer.rest_port(), "", &random_bytes(400_000)).await;
-        let list = || kubo.run(&["pin", "ls", "--quiet", "--type=recursive"]);
-        let unguarded = list().lines().count();
-        relay.refuse(Some(HASHED_GUARDS));
-        assert_eq!(peer.ctl(&["pin", "rm", "--no-status", &cid]).0, 0);
-        let request = relay.request().await;
-        assert_eq!(peer.ctl(&["pin", "add", "--wait", &cid]).0, 0);
-        cluster.peers[0].kill();
-        deliver(&kubo, &request).await;
+        hold_unpin(&mut relay, &cluster, &cid).await;
+        let failed = ["status", "--filter", "unpin_error"];
+        peer.wait_for_ctl(&failed, &cid).await;
+        for command in [&["overview"][..], &["pin", "explain", &cid]] {
+            peer.wait_for_ctl(command, "fails to unpin").await;
+        }
+        let (_, _, note) = peer.ctl(&["status", "--failing"]);
+        assert!(note.contains(&format!("fails to unpin {cid}")), "{note}");
+        relay.refuse(None);
+        peer.ctl(&["recover", &cid]);
+        peer.wait_for_ctl(&["status", &cid], "UNPINNED").await;
         kubo.run(&["repo", "gc"]);
-
-        // Earlier versions had the file in the state.
-        let dir = &cluster.peers[0].dir;
-        std::fs::rename(dir.join("kubo-requests"), dir.join("state/kubo-requests")).unwrap();
-        cluster.restart(0).await;
-        assert_survives(&kubo, &cid).await;
-        std::fs::write(cluster.peers[0].dir.join("proxy-stopped"), "").unwrap();
-        wait_until("end of guard", Duration::from_secs(60), || {
-            let pins = list();
-            let has_ended = pins.lines().count() == unguarded && pins.contains(&cid);
-            ready(has_ended.then_some(()).ok_or(pins))
-        })
-        .await;
+        assert!(kubo.client().lacks_block(cid.parse().unwrap()).await);
     });
 }
 
-pub(crate) fn follower_guards_its_pins() {
+pub(crate) fn copy_on_silent_node_is_not_pinned() {
     run_test(async {
         let kubo = KuboDaemon::offline();
-        let mut relay = Relay::start(&kubo, "pin/add").await;
+        let relay = Relay::start(&kubo).await;
+        let cluster = start_peer(&relay).await;
+        let peer = &cluster.peers[0];
+        let cid = http::add(peer.rest_port(), "", &random_bytes(1000)).await;
+        relay.refuse(Some("/api/v0/"));
+        for command in [
+            &["status", &cid][..],
+            &["status", "--filter", "cluster_error"],
+        ] {
+            let text = "CLUSTER_ERROR: the IPFS node does not respond";
+            peer.wait_for_ctl(command, text).await;
+        }
+        relay.refuse(None);
+        cluster.wait_for_status(0, &cid, "pinned", 1).await;
+    });
+}
+
+pub(crate) fn late_pin_brings_its_guard() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let mut relay = Relay::start(&kubo).await;
+        relay.keep("pin/add");
+        let mut cluster = start_peer(&relay).await;
+        let data = random_bytes(400_000);
+        let cid = http::add(cluster.peers[0].rest_port(), "name=photos", &data).await;
+        let (request, content) = (relay.request().await, cid.parse::<Cid>().unwrap());
+        cluster.peers[0].kill();
+        cancel_late_pin(&kubo, &request, &cid);
+        assert_survives(&kubo, &cid);
+
+        // `replace-kubo` copies the content instead of the guard.
+        let pins = kubo.client().named_pins(PinMode::Recursive).await.unwrap();
+        let pins: Vec<_> = pins.try_collect().await.unwrap();
+        assert!(
+            pins.iter()
+                .any(|it| it.cid == content && it.name == "photos")
+        );
+        assert!(pins.iter().all(|it| Guard::parse(it.cid).is_none()));
+
+        cluster.restart(0).await;
+        wait_for_only_pin(&kubo, &cid).await;
+        assert!(
+            kubo.run(&["pin", "ls", "--names", "--type=recursive"])
+                .contains("photos")
+        );
+
+        // An unpin also ends a guard that is new to its client.
+        cluster.peers[0].kill();
+        cancel_late_pin(&kubo, &request, &cid);
+        kubo.client().unpin(content).await.unwrap();
+        kubo.run(&["repo", "gc"]);
+        assert!(kubo.client().lacks_block(content).await);
+    });
+}
+
+pub(crate) fn follower_keeps_its_pins() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let mut relay = Relay::start(&kubo).await;
+        relay.keep("pin/add");
         let setup = Setup::with_peers(1).with_env(
             "CLUSTER_EMBEDDED_GATEWAYLISTENMULTIADDRESS",
             "/ip4/127.0.0.1/tcp/0",
@@ -287,41 +283,19 @@ pub(crate) fn follower_guards_its_pins() {
         let (_, created, _) = peer.ctl(&["catalog", "create", "archive", "--all", &gateway]);
         let mut follower = Follower::default();
         follower.start(&[created.lines().last().unwrap(), "--ipfs", &relay.address]);
-        relay.request().await;
+        let request = relay.request().await;
         follower.until_pinned(&[&cid]).await;
-        kubo.run(&["pin", "rm", &cid]);
-        assert_survives(&kubo, &cid).await;
 
         // The follower has the last copy of a pin that has left the catalog.
         assert_eq!(peer.ctl(&["pin", "rm", "--wait", &cid]).0, 0);
         follower.until_status("0 of 0 pins selected").await;
         cluster.peers[0].kill();
         follower.kill();
-        kubo.run(&["pin", "rm", &cid]);
+        cancel_late_pin(&kubo, &request, &cid);
+        assert_survives(&kubo, &cid);
         follower.start(&[]);
-        assert_survives(&kubo, &cid).await;
+        wait_for_only_pin(&kubo, &cid).await;
         follower.until_status("1 kept").await;
-
-        relay.refuse(Some(GUARDS));
-        let pins = kubo.run(&["pin", "ls", "--quiet", "--type=recursive"]);
-        for guard in pins.lines().filter(|pin| *pin != cid) {
-            kubo.run(&["pin", "rm", guard]);
-        }
-        let status = follower
-            .until_status(&format!("problem: kept pin {cid}: failed to guard"))
-            .await;
-        assert!(!status.contains("kept for now"), "{status}");
-        assert_eq!(follower.pins("failed"), [cid.as_str()]);
-        kubo.run(&["pin", "rm", &cid]);
-        wait_for_pin(&kubo, &cid).await;
-
-        relay.refuse(None);
-        follower.until_status("1 kept").await;
-        follower.kill();
-        kubo.run(&["pin", "rm", &cid]);
-        std::fs::remove_file(follower.dir().join("kubo-requests")).unwrap();
-        std::fs::write(follower.dir().join("proxy-stopped"), "").unwrap();
-        follower.start(&[]);
-        assert_survives(&kubo, &cid).await;
+        assert_eq!(follower.pins("kept"), [cid.as_str()]);
     });
 }

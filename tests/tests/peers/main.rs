@@ -253,24 +253,29 @@ const TESTS: &[(&str, &str, fn())] = &[
         lost_blocks::status_after_shared_damage,
     ),
     (
-        "collection_of_kubo_keeps_a_pin_that_a_late_request_removes",
+        "late_unpin_has_no_effect_on_kubo",
         KUBO,
-        late_requests::collect_after_late_request,
+        late_requests::late_unpin_has_no_effect,
     ),
     (
-        "pin_without_its_guard_is_no_copy",
+        "failed_unpin_on_kubo_is_reported",
         KUBO,
-        late_requests::pin_without_guard_is_no_copy,
+        late_requests::failed_unpin_is_reported,
     ),
     (
-        "guard_needs_no_space_for_a_block",
+        "copy_on_silent_kubo_is_not_pinned",
         KUBO,
-        late_requests::guard_without_space_for_a_block,
+        late_requests::copy_on_silent_node_is_not_pinned,
     ),
     (
-        "follower_guards_its_pins_on_kubo",
+        "late_pin_on_kubo_brings_its_guard",
         KUBO,
-        late_requests::follower_guards_its_pins,
+        late_requests::late_pin_brings_its_guard,
+    ),
+    (
+        "follower_keeps_its_pins_after_a_late_pin",
+        KUBO,
+        late_requests::follower_keeps_its_pins,
     ),
     (
         "status_of_a_sharded_root_names_a_lost_shard",

@@ -248,10 +248,7 @@ impl Progress {
 
 impl MemberProgress {
     fn start(peer: &RepairPeer) -> Self {
-        let name = match peer.name.as_str() {
-            "" => peer.peer.to_string(),
-            name => name.to_owned(),
-        };
+        let name = peer.peer.label(&peer.name);
         let cause = format!("{name} {}", peer.state);
         tracing::info!(cause, pins = peer.pins, "repair started");
         let now = Instant::now();

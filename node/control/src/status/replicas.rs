@@ -116,6 +116,8 @@ struct Block {
     revision: u64,
     /// Live pins by their minimum number of replicas.
     by_minimum: BTreeMap<u32, RoaringBitmap>,
+    /// Live lists of shards.
+    shard_lists: RoaringBitmap,
     /// Live pins with a known size.
     sized: RoaringBitmap,
     /// Pins that may come from a backup or the trash, until they have their replicas.
@@ -123,6 +125,12 @@ struct Block {
     /// Pins that are not new: they were restored, had their replicas, or have lost a holder.
     settled: RoaringBitmap,
     count: Option<(CountInput, BlockCount)>,
+}
+
+impl Block {
+    fn sharded(&self) -> RoaringBitmap {
+        self.by_minimum.get(&0).cloned().unwrap_or_default() | &self.shard_lists
+    }
 }
 
 /// Versions of the data from which a block was counted.
@@ -349,14 +357,14 @@ impl ReplicaIndex {
         self.collect(|block| block.by_minimum.get(&0).cloned())
     }
 
-    /// Like [`Self::sharded_roots`], with the positions in a segment.
-    pub(crate) fn roots_in_segment(&self, segment: u64) -> RoaringBitmap {
+    /// Returns the positions in a segment of the pins whose class depends on shards: the roots and the lists.
+    pub(crate) fn sharded_in_segment(&self, segment: u64) -> RoaringBitmap {
         let index = self.0.lock();
-        let roots = index
+        index
             .blocks
             .get(&segment)
-            .and_then(|block| block.by_minimum.get(&0));
-        roots.cloned().unwrap_or_default()
+            .map(Block::sharded)
+            .unwrap_or_default()
     }
 
     fn collect(&self, select: impl Fn(&Block) -> Option<RoaringBitmap>) -> RoaringTreemap {
@@ -378,8 +386,18 @@ impl ReplicaIndex {
             pins.iter()
                 .map(|(seq, pin)| (*seq, pin.map(|pin| (pin.holders, pin.has_size)))),
         );
-        let groups = &mut self.0.lock().below_maximum;
+        let Index {
+            blocks,
+            below_maximum: groups,
+            ..
+        } = &mut *self.0.lock();
         for (seq, pin) in pins {
+            let (segment, low) = seq.segment_and_offset();
+            let lists = &mut blocks.entry(segment).or_default().shard_lists;
+            match pin.is_some_and(|pin| pin.is_shard_list) {
+                true => lists.insert(low),
+                false => lists.remove(low),
+            };
             groups.retain(|_, pins| !pins.remove(seq.0) || !pins.is_empty());
             if let Some(pin) = pin
                 && matches!(pin.holders, Holders::Allocated { max, .. } if pin.target_copies < max)
@@ -552,6 +570,8 @@ impl ReplicaIndex {
         let lacking = pins_with_fewer_replicas(&blocks, of_removed, &changed) - everywhere;
         count.lacking = lacking.intersection_len(&count.classes[ReplicaClass::Replicated as usize]);
         count.held = held;
+        count.sharded = (self.sharded_in_segment(segment))
+            .intersection_len(&count.classes[ReplicaClass::Replicated as usize]);
         Ok(count)
     }
 

@@ -46,12 +46,8 @@ const PEERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of peers queried concurrently.
 const CONCURRENT_REQUESTS: usize = 64;
 
-/// Returns the name of a member, or its ID if it has no name.
 fn label(member: &Member) -> String {
-    match member.name.as_str() {
-        "" => member.peer.to_string(),
-        name => name.to_owned(),
-    }
+    member.peer.label(&member.name)
 }
 
 /// Returns the kind of a pin whose factors `pin set` of its CID does not change.
@@ -287,8 +283,10 @@ impl Cluster {
             status,
             is_draining: member.is_draining(),
             // The response is newer than the table.
-            has_replica: copy == CopyState::Whole || status == ReplicaStatus::Pinned,
-            is_known: copy != CopyState::Unknown,
+            copy: match status {
+                ReplicaStatus::Pinned => CopyState::Whole,
+                _ => copy,
+            },
             since,
             failed: progress.failed.unwrap_or(0),
             blocks,
@@ -324,10 +322,6 @@ impl Cluster {
     fn losses(&self, pin: Option<&Pin>, view: &StatusView) -> (bool, bool) {
         let tally = pin.map(|pin| view.tally(pin, &self.0.tables, &self.0.replicas));
         tally.map_or((false, false), |it| (it.has_lost_holder, it.was_lost))
-    }
-
-    fn may_respond(&self, member: &Member) -> bool {
-        self.0.monitor.availability(member) != Availability::Down && !self.is_silent(&member.peer)
     }
 
     fn has_leader(&self) -> bool {

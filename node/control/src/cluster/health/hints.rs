@@ -86,9 +86,7 @@ fn quorum_hint(
 /// Returns the name of a member, or its ID if it has no name.
 pub(crate) fn name_of(peer: &PeerId, members: &[Member]) -> String {
     let member = members.iter().find(|member| member.peer == *peer);
-    let name = member.map(|member| member.name.clone());
-    name.filter(|name| !name.is_empty())
-        .unwrap_or_else(|| peer.to_string())
+    peer.label(member.map_or("", |member| &member.name))
 }
 
 /// Describes why too few peers can store a pin. An upload has no CID yet.

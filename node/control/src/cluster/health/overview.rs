@@ -60,12 +60,14 @@ const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time without data from a member after which a request for a status asks it.
 const QUIET_TIME: Duration = Duration::from_secs(2);
+/// Minimum interval between two requests for a status that ask all members.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// Time without a confirmed leader after which the quorum is lost. An election takes less time.
 const QUORUM_LOST_AFTER: Duration = Duration::from_secs(5);
 /// Time that the members have for their first ping after the start of this peer.
 pub(in crate::cluster) const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of failing pins among which the last error is selected.
-const FAILING_PINS_EXAMINED: usize = 64;
+/// Number of failing or lost pins whose errors a problem considers.
+pub(super) const FAILING_PINS_EXAMINED: usize = 64;
 /// Number of lost pins that their problem names.
 const NAMED_PINS_MAX: usize = 3;
 
@@ -97,6 +99,8 @@ pub(crate) struct Observer {
     silent: Mutex<BTreeMap<PeerId, Instant>>,
     /// Whether they have changed since the latest observation began.
     has_silence_changed: AtomicBool,
+    /// Last time at which a request for a status asked all members.
+    probed_at: Mutex<Option<Instant>>,
     pub(super) history: History,
 }
 
@@ -132,6 +136,7 @@ impl Default for Observer {
             has_metrics: AtomicBool::new(false),
             silent: Mutex::default(),
             has_silence_changed: AtomicBool::new(false),
+            probed_at: Mutex::default(),
             history: History::default(),
             state: tokio::sync::Mutex::new(ObserverState {
                 problems: ProblemLog::default(),
@@ -328,10 +333,18 @@ impl Cluster {
         }
     }
 
-    /// Asks the members that have closed their connection or sent nothing lately, so that the status does not show the
-    /// copies of a stopped one as certain.
+    /// Asks the members, so that the status does not show the copies of a stopped one as certain. A series of requests asks
+    /// all of them once in an interval, and otherwise those that have closed their connection or sent nothing lately.
     pub(in crate::cluster) async fn probe_quiet_members(&self) {
-        let is_recent = |at: Instant| at.elapsed() < QUIET_TIME;
+        let asks_all = {
+            let mut probed_at = self.0.observer.probed_at.lock();
+            probed_at.take_if(|at| at.elapsed() >= PROBE_INTERVAL);
+            probed_at
+                .is_none()
+                .then(|| *probed_at = Some(Instant::now()))
+                .is_some()
+        };
+        let is_recent = |at: Instant| !asks_all && at.elapsed() < QUIET_TIME;
         let is_unknown = |peer: &PeerId| {
             let is_active =
                 self.is_reachable(peer) && self.0.net.last_received(peer).is_some_and(is_recent);
@@ -375,6 +388,11 @@ impl Cluster {
         has_changed.fetch_or(!known.keys().eq(&before), Ordering::Relaxed);
     }
 
+    /// Returns whether a member has a valid ping, and has not been silent since.
+    pub(in crate::cluster) fn may_respond(&self, member: &Member) -> bool {
+        self.0.monitor.availability(member) != Availability::Down && !self.is_silent(&member.peer)
+    }
+
     pub(in crate::cluster) fn is_silent(&self, peer: &PeerId) -> bool {
         self.0.observer.silent.lock().get(peer).copied() > self.0.net.last_received(peer)
     }
@@ -415,7 +433,6 @@ impl Cluster {
         let (unconfirmed_pins, pins_below_minimum) =
             observer.lasting_pins(&self.0.replicas, started);
         let lost = self.first_lost_pins().await;
-
         let (now, clocks) = (wall_clock(), self.0.monitor.clock_deviations_ms());
         let observed = |member| (member, self.member_situation(member, quorum, &clocks, now));
         let members: Vec<_> = stored.members.iter().map(observed).collect();
@@ -441,7 +458,7 @@ impl Cluster {
             voters,
             members: members.into_iter().map(|(_, found)| found).collect(),
             pins: stored.pins,
-            has_lost_shard: lost.iter().any(|spec| spec.pin_type != PinType::Data),
+            lost_shards: count_shards(&lost),
             lost_pins: lost.into_iter().map(|spec| (spec.name, spec.cid)).collect(),
             unconfirmed_pins,
             pins_below_minimum,
@@ -539,10 +556,7 @@ impl Cluster {
         let ping = monitor.last_ping(&member.peer).filter(|_| is_up);
         MemberSituation {
             peer: Some(member.peer.clone()),
-            name: match member.name.is_empty() {
-                true => member.peer.to_string(),
-                false => member.name.clone(),
-            },
+            name: member.peer.label(&member.name),
             is_up,
             is_unknown,
             is_local: member.peer == self.0.local_peer,
@@ -567,18 +581,17 @@ impl Cluster {
         }
     }
 
-    /// Returns 0 if the first known error says that the configuration disables unpins.
-    fn failed_unpins(&self, peer: &PeerId) -> u64 {
+    /// Returns their number and the first known error, unless the configuration disables unpins.
+    fn failed_unpins(&self, peer: &PeerId) -> Option<(u64, String)> {
         let phase = PinPhase::UnpinError;
         self.0.tables.read(|tables| {
             let first = tables.pins_in_phases([peer], &[phase].into(), PinSeq(0), PAGE_MAX);
             let attempt = first
                 .iter()
                 .find_map(|seq| tables.last_status(peer, *seq)?.1);
-            match attempt.is_some_and(|attempt| attempt.error == UNPIN_DISABLED) {
-                true => 0,
-                false => tables.pins_with_phase(peer, phase),
-            }
+            let error = attempt.map_or("", |attempt| &attempt.error);
+            (!first.is_empty() && error != UNPIN_DISABLED)
+                .then(|| (tables.pins_with_phase(peer, phase), error.to_owned()))
         })
     }
 
@@ -653,6 +666,12 @@ impl Cluster {
             errors.map(|info| PinFailure::parse(&info.error)).collect()
         })
     }
+}
+
+fn count_shards(pins: &[PinSpec]) -> usize {
+    pins.iter()
+        .filter(|it| it.pin_type != PinType::Data)
+        .count()
 }
 
 fn peer_states(member: &Member, found: &MemberSituation, now: Timestamp) -> Vec<PeerState> {

@@ -54,8 +54,8 @@ pub(super) struct Situation {
     pub(super) pins: u64,
     /// Names and CIDs of the first lost pins.
     pub(super) lost_pins: Vec<(String, Cid)>,
-    /// Whether one of these pins is a part of sharded content.
-    pub(super) has_lost_shard: bool,
+    /// Number of these pins that are parts of sharded content.
+    pub(super) lost_shards: usize,
     /// Number of pins whose holders are late with their first report of received content.
     pub(super) unconfirmed_pins: u64,
     /// Number of pins that are not new, and have had too few copies for some seconds.
@@ -114,8 +114,8 @@ pub(super) struct MemberSituation {
     pub(super) certificate: Option<CertificateProblem>,
     /// Number of pins whose content the IPFS node lost and did not fetch again yet.
     pub(super) lost_pins: u64,
-    /// Number of pins whose last unpin failed.
-    pub(super) failed_unpins: u64,
+    /// Number of pins whose last unpin failed, and one of their errors.
+    pub(super) failed_unpins: Option<(u64, String)>,
     pub(super) verified: Option<LastVerified>,
     /// Whether the status table of the member is missing.
     pub(super) lacks_status: bool,

@@ -72,9 +72,7 @@ impl Leader {
                             found.reason()
                         )
                     });
-                    let name = Some(member.name.as_str())
-                        .filter(|name| !name.is_empty())
-                        .unwrap_or(peer.as_str());
+                    let name = peer.label(&member.name);
                     return Err(WriteError::invalid(format!(
                         "cannot remove unavailable peer {name}: {reason}"
                     )));

@@ -12,7 +12,6 @@ use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     api::{
-        overview::ReplicaClass,
         selection::{ListedPin, PinConditions, PinDetails, PinOwner, SelectionError},
         status::{PinTypeFilter, StatusFilter, TrackerStatus},
     },
@@ -31,7 +30,7 @@ use ipfs_cluster_protocol::{
 use roaring::RoaringBitmap;
 
 use super::{
-    parts::{WorstPart, list_of_parts, shard_list},
+    parts::{WorstPart, list_of_parts},
     status::{PinSelection, StatusView, apply_filter},
 };
 use crate::{
@@ -89,14 +88,11 @@ impl ListPosition {
 }
 
 impl PinList {
-    /// Returns whether a sharded root has the wanted class, which is that of its worst part. The list of the shards has
-    /// a class of its own, but does not pass for replicated without them.
-    fn selects_sharded(&self, is_list: bool, worst: &WorstPart) -> bool {
-        match self.conditions.replicas {
-            None => true,
-            Some(wanted) if is_list && wanted != ReplicaClass::Replicated => true,
-            wanted => wanted == worst.class(),
-        }
+    /// Returns whether a root or a list of shards has the wanted class, which is that of its worst part.
+    fn selects_sharded(&self, worst: &WorstPart) -> bool {
+        self.conditions
+            .replicas
+            .is_none_or(|wanted| Some(wanted) == worst.class())
     }
 
     fn is_in_name_order(&self) -> bool {
@@ -227,8 +223,7 @@ impl Search {
             return Ok(is_named);
         }
         let class = || self.status_view.class(pin, &self.tables, &self.replicas);
-        let is_root = shard_list(&pin.spec).is_some();
-        if !is_root
+        if list_of_parts(&pin.spec).is_none()
             && conditions
                 .replicas
                 .is_some_and(|wanted| class() != Some(wanted))
@@ -278,7 +273,7 @@ impl Search {
         }
         if let Some(class) = self.list.conditions.replicas {
             let mut pins = self.replicas.class_in_segment(class, segment)
-                | self.replicas.roots_in_segment(segment);
+                | self.replicas.sharded_in_segment(segment);
             for column in self.status_view.members().filter(|it| it.is_silent) {
                 pins |= held_by(column.member_no)?;
             }
@@ -308,10 +303,10 @@ impl Search {
             let mut found = RoaringBitmap::new();
             for column in &self.status_view.peers {
                 let peer = &column.peer;
+                if (column.ping_expired || column.lacks_store()) && *of_silent_peers {
+                    found |= held_by(column.member_no)?;
+                }
                 if column.ping_expired {
-                    if *of_silent_peers {
-                        found |= held_by(column.member_no)?;
-                    }
                     continue;
                 }
                 found |= self
@@ -387,10 +382,8 @@ impl Cluster {
             let lists = page.items.iter().filter_map(|pin| list_of_parts(&pin.spec));
             let worst = self.worst_parts(lists.collect()).await?;
             page.items.retain(|pin| {
-                let part = list_of_parts(&pin.spec).and_then(|shards| worst.get_key_value(&shards));
-                part.is_none_or(|(shards, part)| {
-                    list.selects_sharded(*shards == pin.spec.cid, part)
-                })
+                let part = list_of_parts(&pin.spec).and_then(|shards| worst.get(&shards));
+                part.is_none_or(|part| list.selects_sharded(part))
             });
         }
         Ok(page)
@@ -473,13 +466,10 @@ impl Cluster {
                 return true;
             };
             part.show_in(&mut root.info);
-            let is_list = *shards == Some(root.info.cid);
-            if let Some(details) = &mut root.details
-                && (!is_list || details.class == Some(ReplicaClass::Replicated))
-            {
+            if let Some(details) = &mut root.details {
                 details.class = part.class();
             }
-            list.selects_sharded(is_list, part)
+            list.selects_sharded(part)
         });
         if details && items.iter().any(|(_, cid, _)| cid.is_some()) {
             let add_owners = move |state: &dyn StateRead| {

@@ -194,6 +194,13 @@ pub(crate) struct PeerColumn {
     pub(crate) has_unassigned_damage: bool,
 }
 
+impl PeerColumn {
+    /// Returns whether the peer cannot reach its IPFS node. Its copies then have the status `cluster_error`.
+    pub(super) fn lacks_store(&self) -> bool {
+        self.uncounted == Some(StoreFault::Unreachable)
+    }
+}
+
 /// Status of one pin on one peer.
 type PeerStatus<'a> = (TrackerStatus, Option<&'a AttemptInfo>);
 
@@ -209,7 +216,7 @@ impl StatusView {
                 .and_then(|ping| ping.ipfs_id),
             ping_expired: silent.contains(&member.peer),
             uncounted: monitor.uncounted_store(&member.peer),
-            is_live: monitor.is_live(&member) && !cluster.is_silent(&member.peer),
+            is_live: monitor.is_live(&member) && cluster.may_respond(&member),
             is_silent: cluster.is_silent(&member.peer) && !silent.contains(&member.peer),
             has_unassigned_damage: monitor.report_of(&member.peer).has_unassigned_damage,
             name: member.name,
@@ -251,6 +258,9 @@ impl StatusView {
             }
             _ if column.ping_expired => (TrackerStatus::ClusterError, None),
             _ => match tables.status(&column.peer, pin.seq, pin.rev) {
+                Some((PinPhase::Pinned, _)) if column.lacks_store() => {
+                    (TrackerStatus::ClusterError, None)
+                }
                 Some((phase, attempt)) => (phase.into(), attempt),
                 None => (TrackerStatus::PinQueued, None),
             },
@@ -318,10 +328,15 @@ impl StatusView {
     ) -> BTreeMap<PeerId, PinInfoShort> {
         let short = |column: &PeerColumn| {
             let (status, attempt) = show(column);
+            let fault = column.uncounted.as_ref().filter(|_| {
+                !column.ping_expired
+                    && matches!(status, TrackerStatus::Pinned | TrackerStatus::ClusterError)
+            });
             let error = match attempt {
                 _ if status == TrackerStatus::Pinned && column.is_silent => {
                     "the peer does not respond".to_owned()
                 }
+                _ if fault.is_some() => fault.map(StoreFault::describe).unwrap_or_default(),
                 _ if status == TrackerStatus::Pinned && column.has_unassigned_damage => {
                     format!("the peer {}", crate::causes::UNASSIGNED_DAMAGE)
                 }
@@ -522,7 +537,7 @@ fn select_pins(
     let mut seqs: BTreeSet<PinSeq> = in_phase.into_iter().collect();
     for column in &status_view.peers {
         let sets = [PinSet::Allocated(column.member_no), PinSet::Everywhere];
-        let page = if column.ping_expired && *of_silent_peers {
+        let page = if (column.ping_expired || column.lacks_store()) && *of_silent_peers {
             query::seqs_in_union(state, &sets, from, limit)?
         } else if queued {
             let not_in_table = |segment, pins| {

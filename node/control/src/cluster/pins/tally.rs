@@ -76,9 +76,6 @@ impl StatusView {
         let mut damaged = self.holders(pin).filter(|it| it.has_unassigned_damage);
         let doubted = tables
             .read(|tables| damaged.find(|it| it.holder(pin, tables).copy == CopyState::Whole))?;
-        Some(match doubted.name.as_str() {
-            "" => doubted.peer.to_string(),
-            name => name.to_owned(),
-        })
+        Some(doubted.peer.label(&doubted.name))
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ipfs_cluster_protocol::{
-    api::{overview::PinClasses, time::Time},
+    api::{overview::PinClasses, tally::Evidence, time::Time},
     id::{Boot, MemberNo},
 };
 use roaring::RoaringBitmap;
@@ -105,8 +105,8 @@ pub(super) struct BlockCount {
     pub(super) stuck: RoaringBitmap,
     /// Number of replicated pins with fewer live replicas than at their placement.
     pub(super) lacking: u64,
-    /// Number of the pins that no peer stores. The bitmaps have them as replicated, and the numbers leave them out.
-    pub(super) sharded_roots: u64,
+    /// Number of the replicated roots and lists of shards. That says nothing about their content, so the numbers leave them out.
+    pub(super) sharded: u64,
     pub(super) members: Vec<MemberPins>,
     /// Pinned and requeued pins of each member since its start.
     pub(super) held: BTreeMap<(MemberNo, Option<Boot>), RoaringBitmap>,
@@ -144,7 +144,7 @@ impl BlockCount {
     pub(super) fn classes(&self) -> PinClasses {
         let [replicated, pending, under_replicated, unavailable] =
             self.classes.each_ref().map(RoaringBitmap::len);
-        let replicated = replicated.saturating_sub(self.sharded_roots);
+        let replicated = replicated.saturating_sub(self.sharded);
         PinClasses {
             total: replicated + pending + under_replicated + unavailable,
             replicated,
@@ -208,21 +208,22 @@ pub(super) fn classify(
     }
     let readable = live.with_at_least(1, &all);
     let others = &all - &replicated;
-    let unavailable = (&others & &held_by_silent) - &readable - &uncertain;
-    let under_replicated = &others & &readable & (&of_absent | of_removed);
-    let pending = &others - &unavailable - &under_replicated;
+    let evidence = Evidence {
+        all,
+        replicated,
+        readable: readable.clone(),
+        uncertain: uncertain.clone(),
+        held_by_silent,
+        lacks_holder: &of_absent | of_removed,
+    };
+    let [_, pending, _, unavailable] = evidence.clone().classes(RoaringBitmap::new());
     let without_copy = &pending - &readable - &uncertain;
     let lost = history.lost(&without_copy, members);
     let of_members = members.iter().map(|m| m.count(&unavailable)).collect();
     let live_members = members.iter().filter(|member| member.is_live);
     let failing = live_members.fold(RoaringBitmap::new(), |all, member| all | member.failed());
     BlockCount {
-        classes: [
-            replicated,
-            pending - &lost,
-            under_replicated,
-            unavailable | &lost,
-        ],
+        classes: evidence.classes(lost.clone()),
         below_minimum: (&others & &readable) - &uncertain,
         of_absent,
         stuck: others & &readable & &failing,
@@ -232,7 +233,7 @@ pub(super) fn classify(
         lost,
         unrecorded: unrecorded - &history.had_copy,
         lacking: 0,
-        sharded_roots: by_minimum.get(&0).map_or(0, RoaringBitmap::len),
+        sharded: 0,
         members: of_members,
         held: BTreeMap::new(),
     }

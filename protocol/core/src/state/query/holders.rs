@@ -3,7 +3,7 @@
 use super::{Page, page_limit};
 use crate::{
     id::PinSeq,
-    pin::Holders,
+    pin::{Holders, PinType},
     state::{
         rows::{self, PinRow},
         tx::{StateRead, StoreError, Table},
@@ -20,6 +20,9 @@ pub struct Replicas {
     pub has_size: bool,
     /// Number of copies that the repair keeps.
     pub target_copies: u32,
+    /// Whether the pin is a list of shards.
+    #[doc(hidden)]
+    pub is_shard_list: bool,
 }
 
 fn replicas_in_row(row: &PinRow) -> Option<Replicas> {
@@ -27,6 +30,7 @@ fn replicas_in_row(row: &PinRow) -> Option<Replicas> {
         holders: row.spec.holders(),
         has_size: row.spec.size > 0,
         target_copies: row.target_copies,
+        is_shard_list: row.spec.pin_type == PinType::ClusterDag,
     })
 }
 

@@ -18,7 +18,7 @@ use ipfs_cluster_protocol::{
 };
 
 use crate::{
-    causes::{self, Finding, Loss, NAMED_PEERS_MAX, Step, list},
+    causes::{self, Finding, LocalFault, NAMED_PEERS_MAX, Step, list},
     cluster::health::problems::clock_time,
     monitor::Storage,
 };
@@ -70,10 +70,8 @@ pub(super) struct HolderFacts {
     pub(super) name: String,
     pub(super) status: ReplicaStatus,
     pub(super) is_draining: bool,
-    /// Whether the last known status is a complete replica.
-    pub(super) has_replica: bool,
-    /// Whether the status table of the peer is known.
-    pub(super) is_known: bool,
+    /// Last known state of its copy.
+    pub(super) copy: CopyState,
     /// Start of the status.
     pub(super) since: Option<Timestamp>,
     /// Number of failed attempts.
@@ -104,12 +102,8 @@ impl HolderFacts {
 
     /// Describes a failure that says nothing about the content.
     fn local_fault(&self) -> Option<Texts> {
-        let failure = Some(self.failure()).filter(|it| Loss::of([it]) == Loss::Unconfirmed)?;
-        let cause = match failure.is_of_disk() {
-            true => PinCause::DiskFull,
-            false => PinCause::IpfsUnreachable,
-        };
-        let step = causes::step_for_failure(&failure, &self.name)?;
+        let fault = LocalFault::of(&self.failure())?;
+        let (cause, step) = (fault.cause(), fault.step(&self.name).into());
         Some((cause, format!("{} fails: {}", self.name, self.error), step))
     }
 
@@ -154,11 +148,7 @@ impl Facts {
     pub(super) fn tally(&self) -> Tally {
         let holders = self.holders.iter().map(|holder| Holder {
             is_up: holder.is_live(),
-            copy: match (holder.has_replica, holder.is_known) {
-                (true, _) => CopyState::Whole,
-                (false, true) => CopyState::Fetching,
-                (false, false) => CopyState::Unknown,
-            },
+            copy: holder.copy,
         });
         Tally {
             has_lost_holder: self.has_lost_holder,
@@ -190,7 +180,7 @@ impl Facts {
     /// content. Other peers would fail, too.
     fn lacks_provider(&self) -> bool {
         let mut holders = self.holders.iter();
-        holders.all(|holder| holder.is_known && !holder.has_replica)
+        holders.all(|holder| !matches!(holder.copy, CopyState::Whole | CopyState::Unknown))
             && !self.has_lost_holder
             && self.lacking().iter().any(|holder| holder.failed > 0)
     }

@@ -4,13 +4,14 @@ use ipfs_cluster_protocol::{
     api::{
         explain::{PinCause, PinExplanation},
         overview::ReplicaClass,
+        status::TrackerStatus,
     },
     id::Cid,
     state::{StateRead, query},
 };
 
 use crate::{
-    causes::{CHECK_COPIES, UNASSIGNED_DAMAGE, restore_content, with_doubt},
+    causes::{CHECK_COPIES, Finding, UNASSIGNED_DAMAGE, restore_content, with_doubt},
     cluster::{
         Cluster, ClusterError,
         pins::parts::{PartState, list_of_parts},
@@ -30,11 +31,32 @@ impl Cluster {
         let mut explained = self.explain_pin(cid).await?;
         if let Some(list) = spec.as_ref().and_then(list_of_parts) {
             explained = self.explain_parts(explained, list).await?;
+        } else if spec.is_none() {
+            Box::pin(self.explain_unpins(&mut explained)).await?;
         }
         let read = move |state: &dyn StateRead| query::claims_page(state, &cid, None, CLAIMS_MAX);
         let claims = self.read_state(read).await?;
         explained.claims = claims.into_iter().map(Into::into).collect();
         Ok(explained)
+    }
+
+    /// Adds a peer that has yet to remove its copy of a CID without a pin.
+    async fn explain_unpins(&self, explained: &mut PinExplanation) -> Result<(), ClusterError> {
+        let peers = self.status(explained.cid, false).await?.peer_map;
+        let open = peers
+            .iter()
+            .filter(|(_, it)| it.status != TrackerStatus::Unpinned);
+        let first = open.min_by_key(|(_, it)| it.status != TrackerStatus::UnpinError);
+        if let Some((peer, shown)) = first.filter(|_| explained.cause == PinCause::NotPinned) {
+            let name = peer.label(&shown.peername);
+            let mut state = format!("{name} has yet to unpin it");
+            if shown.status == TrackerStatus::UnpinError {
+                let Finding { message, hint } = Finding::failed_unpin(&name, "it", &shown.error);
+                (state, explained.hint) = (message, hint.to_string());
+            }
+            explained.message = format!("{}, but {state}", explained.message);
+        }
+        Ok(())
     }
 
     /// Replaces the cause of a root or a list by that of its worst part. `list` contains the shards.

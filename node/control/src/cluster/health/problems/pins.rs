@@ -8,6 +8,7 @@ use ipfs_cluster_protocol::{
 use super::{Detector, MemberSituation, pin_count};
 use crate::{
     causes::{self, CONNECT_PROVIDER, Finding, Loss, NAMED_PEERS_MAX, REPAIR_BLOCKS},
+    cluster::health::overview::FAILING_PINS_EXAMINED,
     monitor::StoreFault,
     status::replicas::ReplicaCounts,
 };
@@ -25,8 +26,17 @@ impl Detector<'_> {
         if lost > 0 {
             let errors = &situation.lost_errors;
             // The weaker statement is true of all of them.
-            let state = Loss::of(errors.iter().flatten()).text();
-            let mut cause = lost_pins(lost, state, &situation.lost_pins, situation.has_lost_shard);
+            let is_examined = lost <= FAILING_PINS_EXAMINED as u64;
+            let state = match is_examined {
+                true => Loss::of(errors.iter().flatten()),
+                false => Loss::Unconfirmed,
+            };
+            let mut cause = lost_pins(
+                lost,
+                state.text(),
+                &situation.lost_pins,
+                situation.lost_shards,
+            );
             let mut steps = errors.iter().map(|errors| {
                 let mut errors = errors.iter();
                 errors.find_map(|e| Some((causes::step_for_failure(e, "the failing peers")?, e)))
@@ -34,6 +44,13 @@ impl Detector<'_> {
             if let Some((step, error)) = steps.next().flatten()
                 && steps.all(|other| other.is_some_and(|(other, _)| other == step))
             {
+                // The other pins may need another step.
+                let others = format!("; for pins with another error, {}", cause.hint);
+                let step = if is_examined {
+                    step
+                } else {
+                    format!("{step}{others}").into()
+                };
                 cause = Finding::new(format!("{}; last error: {error}", cause.message), step);
             }
             self.add_general(ProblemCode::PinsLost, Severity::Critical, cause);
@@ -87,17 +104,9 @@ impl Detector<'_> {
 
     /// Reports the failed unpins of a member, unless its IPFS node has a problem of its own.
     pub(super) fn check_unpins(&mut self, member: &MemberSituation) {
-        if member.failed_unpins > 0 && member.ipfs_error.is_none() {
-            let (code, peer, name) = (ProblemCode::PinsFailing, member.peer.as_ref(), &member.name);
-            let cause = Finding::new(
-                format!(
-                    "{name} fails to unpin {}, and may still store the content",
-                    pin_count(member.failed_unpins)
-                ),
-                format!(
-                    "find the error in the log of {name}, or list the removed pins: ipfs-cluster-ctl --json status --filter unpin_error"
-                ),
-            );
+        if let (Some((pins, error)), None) = (&member.failed_unpins, &member.ipfs_error) {
+            let (code, peer) = (ProblemCode::PinsFailing, member.peer.as_ref());
+            let cause = Finding::failed_unpin(&member.name, &pin_count(*pins), error);
             self.add(code, Severity::Warning, peer, self.since(code, peer), cause);
         }
     }
@@ -142,7 +151,7 @@ fn pins_have(pins: u64) -> String {
 }
 
 /// Describes a number of lost pins by the names and CIDs of the first ones.
-fn lost_pins(pins: u64, state: &str, first: &[(String, Cid)], has_shard: bool) -> Finding {
+fn lost_pins(pins: u64, state: &str, first: &[(String, Cid)], shards: usize) -> Finding {
     let describe = |(name, cid): &(String, Cid)| {
         let printable = name.chars().filter(|c| !c.is_control());
         match printable.take(NAME_CHARS_MAX).collect::<String>().as_str() {
@@ -151,9 +160,10 @@ fn lost_pins(pins: u64, state: &str, first: &[(String, Cid)], has_shard: bool) -
         }
     };
     let mut named: Vec<String> = first.iter().map(describe).collect();
-    let mut hint = causes::restore_content(has_shard);
-    if pins > named.len() as u64 {
-        named.push("…".to_owned());
+    let mut hint = causes::restore_content(shards > 0);
+    let has_more = pins > named.len() as u64;
+    named.extend(has_more.then(|| "…".to_owned()));
+    if has_more || (1..first.len()).contains(&shards) {
         hint = format!(
             "{REPAIR_BLOCKS}, {CONNECT_PROVIDER}, restore a backup with content, or list the pins to add them again: \
              ipfs-cluster-ctl pin ls --replicas unavailable"

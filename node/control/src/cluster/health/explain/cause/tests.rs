@@ -10,8 +10,10 @@ fn holder(n: u8, status: ReplicaStatus) -> HolderFacts {
     HolderFacts {
         name: format!("peer{n}"),
         status,
-        has_replica: status == Pinned,
-        is_known: true,
+        copy: match status {
+            Pinned => CopyState::Whole,
+            _ => CopyState::Fetching,
+        },
         is_draining: false,
         since: Some(Timestamp(NOW.0 - 252_000)),
         failed: 0,
@@ -150,7 +152,7 @@ fn silent_peer_or_ipfs_node_is_the_cause() {
         "pending ipfs_unreachable: peer2 cannot reach its IPFS node: connection refused (start the \
          IPFS node of peer2)"
     );
-    facts.holders[1].has_replica = true;
+    facts.holders[1].copy = CopyState::Whole;
     assert!(text(&facts).starts_with("unavailable ipfs_unreachable: "));
 }
 
