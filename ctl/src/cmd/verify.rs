@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{
@@ -94,18 +94,26 @@ impl CommandContext {
         Ok(reason)
     }
 
-    /// Returns a selected pin that no peer has fetched yet.
+    /// Returns a selected pin of which no peer has a copy.
     async fn pin_without_copy(&self, selection: &VerifySelection) -> Result<Option<Cid>, Error> {
+        let select = async |class| {
+            let (mut conditions, mut query) = (selection.conditions.clone(), Query::default());
+            conditions.replicas.get_or_insert(class);
+            conditions.add_to(&mut query);
+            Ok::<_, Error>(self.client.select_statuses(&query).await?.pins)
+        };
         let mut pins = match selection.cids.as_slice() {
             [] => {
-                let mut conditions = selection.conditions.clone();
-                conditions.replicas.get_or_insert(ReplicaClass::Pending);
-                let mut query = Query::default();
-                conditions.add_to(&mut query);
-                self.client.select_statuses(&query).await?.pins
+                let classes = stream::iter([ReplicaClass::Unavailable, ReplicaClass::Pending]);
+                classes.then(select).try_flatten().left_stream()
             }
-            cids => self.client.status_of_cids(cids, false).await?,
-        };
+            cids => self
+                .client
+                .status_of_cids(cids, false)
+                .await?
+                .right_stream(),
+        }
+        .boxed_local();
         while let Some(pin) = pins.try_next().await? {
             let tally = Tally::of_statuses(None, pin.peer_map.values().map(|peer| peer.status));
             if !tally.holders.is_empty() && tally.copies() == 0 {

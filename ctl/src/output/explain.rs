@@ -32,12 +32,17 @@ impl Text for PinExplanation {
     }
 }
 
+fn without_pin(explained: &PinExplanation) -> String {
+    let (state, next) = (printable(&explained.message), printable(&explained.hint));
+    let state = state.trim_start_matches("the CID is ");
+    let peers = candidates(&explained.candidates);
+    format!("{}: {state}\nnext:  {next}\n\n{peers}", explained.cid)
+}
+
 fn render(explained: &PinExplanation, now: Timestamp) -> String {
     let mut out = explained.cid.to_string();
     let Some(pin) = &explained.pin else {
-        let _ = writeln!(out, ": not pinned\nnext:  {}\n", printable(&explained.hint));
-        out.push_str(&candidates(&explained.candidates));
-        return out;
+        return without_pin(explained);
     };
     if !pin.name.is_empty() {
         let _ = write!(out, " ({})", printable(&pin.name));

@@ -258,12 +258,44 @@ pub(crate) fn late_pin_brings_its_guard() {
                 .contains("photos")
         );
 
-        // An unpin also ends a guard that is new to its client.
+        // A guard hides the direct pin that its request was to replace.
         cluster.peers[0].kill();
         cancel_late_pin(&kubo, &request, &cid);
+        kubo.run(&["pin", "add", "--recursive=false", &cid]);
+        let pins: Vec<_> = kubo
+            .client()
+            .pins()
+            .await
+            .unwrap()
+            .try_collect()
+            .await
+            .unwrap();
+        let modes = pins
+            .iter()
+            .filter_map(|(cid, mode)| (*cid == content).then_some(*mode));
+        assert_eq!(Vec::from_iter(modes), [PinMode::Recursive]);
+        let direct = kubo.client().named_pins(PinMode::Direct).await.unwrap();
+        assert_eq!(direct.try_collect::<Vec<_>>().await.unwrap().len(), 0);
+
+        // An unpin also ends a guard that is new to its client.
         kubo.client().unpin(content).await.unwrap();
         kubo.run(&["repo", "gc"]);
         assert!(kubo.client().lacks_block(content).await);
+    });
+}
+
+pub(crate) fn unpin_ends_guard_of_late_pin() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let mut relay = Relay::start(&kubo).await;
+        relay.keep("pin/add");
+        let cluster = start_peer(&relay).await;
+        let peer = &cluster.peers[0];
+        let cid = http::add(peer.rest_port(), "", &random_bytes(400_000)).await;
+        cancel_late_pin(&kubo, &relay.request().await, &cid);
+        assert_eq!(peer.ctl(&["pin", "rm", "--wait", &cid]).0, 0);
+        kubo.run(&["repo", "gc"]);
+        assert!(kubo.client().lacks_block(cid.parse().unwrap()).await);
     });
 }
 

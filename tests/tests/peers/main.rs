@@ -268,6 +268,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         late_requests::copy_on_silent_node_is_not_pinned,
     ),
     (
+        "unpin_on_kubo_ends_the_guard_of_a_late_pin",
+        KUBO,
+        late_requests::unpin_ends_guard_of_late_pin,
+    ),
+    (
         "late_pin_on_kubo_brings_its_guard",
         KUBO,
         late_requests::late_pin_brings_its_guard,

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{
     Kubo,
-    pins::{PinLsResponse, mode_name, parse_pin_line},
+    pins::{PinLsResponse, mode_name, parse_listed},
     rpc::Command,
 };
 use crate::{
@@ -74,9 +74,9 @@ struct KeyEntry {
 impl Kubo {
     /// Lists the pins of one mode with their names. Kubo may delay new pins until the list ends.
     ///
-    /// The guard of an unfinished request appears as a pin of its content, which can therefore appear twice.
+    /// The guard of an unfinished request appears as the pin of its content.
     pub async fn named_pins(&self, mode: PinMode) -> Result<IpfsStream<NodePinRequest>, IpfsError> {
-        let timeout = self.timeouts.request;
+        let (timeout, mut listing) = (self.timeouts.request, self.begin_listing(mode).await?);
         let mut command = Command::new("pin/ls")
             .with_argument("stream", true)
             .with_argument("type", mode_name(mode));
@@ -92,13 +92,13 @@ impl Kubo {
                 return Ok::<_, IpfsError>(None);
             };
             let name = line.name.clone();
-            let pins = parse_pin_line(line, mode)?.into_iter();
-            let pins = pins.map(move |(cid, mode)| Ok(NodePinRequest::new(cid, mode, &name)));
+            let pins = line.into_cids();
+            let pins =
+                pins.map(move |cid| Ok(NodePinRequest::new(parse_listed(&cid)?, mode, &name)));
             Ok(Some((stream::iter(pins), lines)))
         });
-        let late = self.late.clone();
         let pins = pages.try_flatten().try_filter_map(move |pin| {
-            let content = late.content_of(pin.cid);
+            let content = listing.admit(pin.cid);
             ready(content.map(|cid| cid.map(|cid| NodePinRequest { cid, ..pin })))
         });
         Ok(pins.boxed())

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::{
     Kubo,
-    late::single_walk,
-    rpc::{Command, RpcResponse},
+    late::{RunningGuard, single_walk},
+    rpc::{Command, RpcResponse, is_answered},
 };
 use crate::{IpfsError, IpfsNode, IpfsStream, NodePinRequest, PinProgress};
 
@@ -68,14 +68,15 @@ pub(super) fn mode_name(mode: PinMode) -> &'static str {
     }
 }
 
-pub(super) fn parse_pin_line(
-    line: PinLsResponse,
-    mode: PinMode,
-) -> Result<Vec<(Cid, PinMode)>, IpfsError> {
-    let cids = line.cid.into_iter().chain(line.keys.into_keys());
-    let pins = cids.map(|cid| Ok((cid.parse::<Cid>()?, mode)));
-    let pins: Result<_, ipfs_cluster_protocol::id::IdError> = pins.collect();
-    pins.map_err(|e| IpfsError::Rejected(format!("invalid CID in pin list of IPFS node: {e}")))
+impl PinLsResponse {
+    pub(super) fn into_cids(self) -> impl Iterator<Item = String> {
+        self.cid.into_iter().chain(self.keys.into_keys())
+    }
+}
+
+pub(super) fn parse_listed(text: &str) -> Result<Cid, IpfsError> {
+    let cid = text.parse();
+    cid.map_err(|e| IpfsError::Rejected(format!("invalid CID in pin list of IPFS node: {e}")))
 }
 
 /// Converts the error of a pin. Even if its message contains "not pinned", the reason is another
@@ -142,11 +143,20 @@ impl Kubo {
                 guard = self.begin_guard(request.cid).await?;
             }
         }
-        let mut send = async |guard: Option<Guard>| {
-            let running = self.abandoned.begin(request.cid);
-            let command = command.clone().with_hidden_arguments(guard.map(Guard::cid));
-            let response = Box::pin(running.send(self, command, has_names != Ok(false)));
-            let pinned = Box::pin(self.follow_pin(response, guard, progress)).await;
+        let mut send = async |guard: Option<&mut RunningGuard<'_>>| {
+            let (running, first) = (
+                self.abandoned.begin(request.cid),
+                guard.as_ref().map(|it| it.guard),
+            );
+            let command = command.clone().with_hidden_arguments(first.map(Guard::cid));
+            let response = async {
+                let response = running.send(self, command, has_names != Ok(false)).await;
+                if let Some(guard) = guard {
+                    guard.has_arrived = is_answered(&response);
+                }
+                response
+            };
+            let pinned = Box::pin(self.follow_pin(response, first, progress)).await;
             if !matches!(
                 pinned,
                 Err(IpfsError::Stalled(_) | IpfsError::Unreachable(_))
@@ -155,7 +165,7 @@ impl Kubo {
             }
             self.write_check.observe(pinned).map_err(pin_error)
         };
-        let pinned = send(guard.as_ref().map(|it| it.guard)).await?;
+        let pinned = send(guard.as_mut()).await?;
         if let Some(running) = guard {
             if self.late.has_only_first(running.guard.cid(), &pinned) {
                 send(None).await?;
@@ -293,6 +303,13 @@ impl Kubo {
         &self,
         mode: PinMode,
     ) -> Result<IpfsStream<(Cid, PinMode)>, IpfsError> {
+        let cids = self.listed_cids(mode).await?;
+        Ok(cids
+            .map(move |cid| Ok((parse_listed(&cid?)?, mode)))
+            .boxed())
+    }
+
+    pub(super) async fn listed_cids(&self, mode: PinMode) -> Result<IpfsStream<String>, IpfsError> {
         let timeout = self.timeouts.request;
         let command = Command::new("pin/ls")
             .with_argument("stream", true)
@@ -300,8 +317,7 @@ impl Kubo {
         let lines = self.rpc.post(command, timeout).await?.lines();
         let pages = stream::try_unfold(lines, move |mut lines| async move {
             let line = lines.next(Instant::now() + timeout).await?;
-            let pins = line.map(|line| parse_pin_line(line, mode)).transpose()?;
-            let pins = pins.map(|pins| stream::iter(pins.into_iter().map(Ok)));
+            let pins = line.map(|line: PinLsResponse| stream::iter(line.into_cids().map(Ok)));
             Ok::<_, IpfsError>(pins.map(|pins| (pins, lines)))
         });
         Ok(pages.try_flatten().boxed())

@@ -58,8 +58,15 @@ fn replay(script: &'static [(&'static str, &'static str)]) -> Arc<ScriptedServer
 fn kubo(server: &Arc<ScriptedServer>) -> Kubo {
     let http = HttpClient::new(Arc::new(ScriptedConnect(server.clone())), addr());
     let kubo = Kubo::with_client(http, KuboTimeouts::default());
-    kubo.late.found.set(()).unwrap();
-    kubo
+    without_leftovers(kubo)
+}
+
+/// Returns a new client that does not search for tickets and guards.
+fn without_leftovers(kubo: Kubo) -> Kubo {
+    let late = Arc::<late::LateRequests>::default();
+    late.found_tickets.set(()).unwrap();
+    late.found_guards.set(()).unwrap();
+    Kubo { late, ..kubo }
 }
 
 fn scripted_kubo(steps: impl Fn(&ReceivedRequest) -> Vec<Step> + Send + Sync + 'static) -> Kubo {
@@ -260,12 +267,7 @@ async fn node_that_takes_one_argument_gets_plain_requests() {
     });
     pin(&node, request(PinMode::Recursive)).await.0.unwrap();
     assert_eq!(*pins.lock().unwrap(), [ROOT]);
-    let node = Kubo {
-        late: Arc::default(),
-        ..node
-    };
-    node.late.found.set(()).unwrap();
-    node.unpin(cid(ROOT)).await.unwrap();
+    without_leftovers(node).unpin(cid(ROOT)).await.unwrap();
     assert!(pins.lock().unwrap().is_empty());
 }
 
@@ -466,7 +468,7 @@ async fn updated_pin_gets_new_name() {
         pin(&kubo(&server), wanted).await.0.unwrap();
         let last = untagged(&server)
             .into_iter()
-            .rfind(|it| command(it) != "pin/rm")
+            .rfind(|it| ["pin/add", "pin/update"].contains(&command(it)))
             .unwrap();
         assert_eq!(last.starts_with("pin/add"), is_renamed, "{last}");
         assert_eq!(last.ends_with("name=new"), name == "new", "{last}");

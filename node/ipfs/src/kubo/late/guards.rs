@@ -6,7 +6,7 @@
 //!
 //! A guard counts as the pin of its content. It ends with the unpin, or when its request is over and Kubo has the pin itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use ipfs_cluster_protocol::{id::Cid, kubo::Guard, pin::PinMode};
 use serde::de;
@@ -16,6 +16,9 @@ use crate::{
     IpfsError, PinProgress,
     kubo::{Kubo, rpc::Command},
 };
+
+/// Maximum number of guards of a CID whose request may yet arrive. Each query of its pin looks for them.
+const AWAITED_MAX: usize = 8;
 
 /// Converts the progress of both walks, apart from the guard's own block, to that of one walk.
 pub(in crate::kubo) fn single_walk(
@@ -31,23 +34,41 @@ pub(in crate::kubo) fn single_walk(
     }
 }
 
-/// Nonces of the guards that may have outlasted their request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum GuardState {
+    /// The request has got no response, and may yet add the guard.
+    MayArrive,
+    Arrived,
+    /// The guard stays until the unpin, for example because Kubo does not tell whether the request is over.
+    Stays,
+}
+
+/// Guards that may have outlasted their request, by their nonces.
 #[derive(Debug, Default)]
 pub(super) struct Guards {
-    nonces: BTreeMap<Cid, BTreeSet<u64>>,
+    nonces: BTreeMap<Cid, BTreeMap<u64, GuardState>>,
     count: usize,
 }
 
 impl Guards {
-    pub(super) fn add(&mut self, Guard { content, nonce }: Guard) {
-        if self.count < KNOWN_MAX && self.nonces.entry(content).or_default().insert(nonce) {
+    /// Adds a guard, or advances its state.
+    pub(super) fn add(&mut self, Guard { content, nonce }: Guard, state: GuardState) {
+        let nonces = self.nonces.get_mut(&content);
+        let of_cid = nonces.as_ref().map_or(0, |nonces| nonces.len());
+        if let Some(known) = nonces.and_then(|nonces| nonces.get_mut(&nonce)) {
+            *known = state.max(*known);
+        } else if match state {
+            GuardState::MayArrive => of_cid < AWAITED_MAX && self.count < KNOWN_MAX / 2,
+            _ => self.count < KNOWN_MAX,
+        } {
+            self.nonces.entry(content).or_default().insert(nonce, state);
             self.count += 1;
         }
     }
 
     fn remove(&mut self, Guard { content, nonce }: Guard) {
         if let Some(nonces) = self.nonces.get_mut(&content) {
-            self.count -= usize::from(nonces.remove(&nonce));
+            self.count -= usize::from(nonces.remove(&nonce).is_some());
             if nonces.is_empty() {
                 self.nonces.remove(&content);
             }
@@ -55,15 +76,25 @@ impl Guards {
     }
 
     /// Returns those of one or all CIDs.
-    pub(super) fn known(&self, cid: Option<Cid>) -> Vec<Guard> {
+    pub(super) fn known(&self, cid: Option<Cid>) -> Vec<(Guard, GuardState)> {
         let selected = match cid {
             Some(cid) => self.nonces.range(cid..=cid),
             None => self.nonces.range(..),
         };
         let guards = selected.flat_map(|(&content, nonces)| {
-            nonces.iter().map(move |&nonce| Guard { content, nonce })
+            nonces
+                .iter()
+                .map(move |(&nonce, &state)| (Guard { content, nonce }, state))
         });
         guards.collect()
+    }
+
+    /// Returns those of them that a client may be able to end.
+    pub(super) fn arrived(&self, cid: Option<Cid>) -> Vec<Guard> {
+        let known = self.known(cid).into_iter();
+        known
+            .filter_map(|(guard, state)| (state == GuardState::Arrived).then_some(guard))
+            .collect()
     }
 }
 
@@ -71,6 +102,8 @@ impl Guards {
 pub(in crate::kubo) struct RunningGuard<'a> {
     late: Option<&'a LateRequests>,
     pub(in crate::kubo) guard: Guard,
+    /// Whether Kubo has begun to respond.
+    pub(in crate::kubo) has_arrived: bool,
 }
 
 impl RunningGuard<'_> {
@@ -85,7 +118,11 @@ impl RunningGuard<'_> {
 impl Drop for RunningGuard<'_> {
     fn drop(&mut self) {
         if let Some(late) = self.late {
-            late.guards.lock().add(self.guard);
+            let state = match self.has_arrived {
+                true => GuardState::Arrived,
+                false => GuardState::MayArrive,
+            };
+            late.guards.lock().add(self.guard, state);
         }
     }
 }
@@ -102,7 +139,11 @@ impl Kubo {
         let (late, nonce) = (Some(&*self.late), rand::random());
         let guard = Guard { content, nonce };
         self.send_blocks(&[guard.block()]).await?;
-        Ok(Some(RunningGuard { late, guard }))
+        Ok(Some(RunningGuard {
+            late,
+            guard,
+            has_arrived: false,
+        }))
     }
 
     pub(in crate::kubo) async fn has_guard(&self, guard: Guard) -> Result<bool, IpfsError> {
@@ -110,12 +151,16 @@ impl Kubo {
         Ok(name.await?.is_some())
     }
 
-    /// Returns those of the known guards of a CID that Kubo has. Forgets the others.
+    /// Returns those of the known guards of a CID that Kubo has.
     pub(in crate::kubo) async fn pinned_guards(&self, cid: Cid) -> Result<Vec<Cid>, IpfsError> {
         let (known, mut pinned) = (self.late.guards.lock().known(Some(cid)), Vec::new());
-        for guard in known {
+        for (guard, state) in known {
             match self.has_guard(guard).await? {
-                true => pinned.push(guard.cid()),
+                true => {
+                    self.late.guards.lock().add(guard, GuardState::Arrived);
+                    pinned.push(guard.cid());
+                }
+                false if state == GuardState::MayArrive => {}
                 false => self.late.guards.lock().remove(guard),
             }
         }
@@ -144,7 +189,7 @@ impl Kubo {
 
     /// Replaces the known guards of one or all CIDs by their pins. Returns the last refusal.
     pub(super) async fn end_guards(&self, cid: Option<Cid>) -> Result<(), IpfsError> {
-        let (known, mut result) = (self.late.guards.lock().known(cid), Ok(()));
+        let (known, mut result) = (self.late.guards.lock().arrived(cid), Ok(()));
         for guard in known {
             match self.end_guard(guard).await {
                 Err(error @ IpfsError::Unreachable(_)) => return Err(error),
@@ -160,18 +205,19 @@ impl Kubo {
             if active.as_ref().is_some_and(|it| it.contains(&guard.cid())) {
                 return Ok(());
             }
-            // Without the list of requests, the guard stays until the unpin.
-            let is_over = active.is_some();
-            if self.stored_pin_mode(guard.content).await? != Some(PinMode::Recursive) {
+            let found = self.stored_pin_mode(guard.content).await?;
+            if found.is_none() {
                 // This command keeps the name, removes no other pin, and fails once an unpin has removed the guard.
                 let command = Command::new("pin/update")
                     .with_argument("arg", guard.cid())
                     .with_argument("arg", guard.content)
                     .with_argument("unpin", false);
                 let _: de::IgnoredAny = self.rpc.post_json(command, self.timeouts.unpin).await?;
-                tracing::info!(cid = %guard.content, "completed pin of interrupted request to Kubo");
+                tracing::info!(cid = %guard.content, guard = %guard.cid(), "completed pin of interrupted request to Kubo");
             }
-            if !is_over {
+            // An update would keep a direct pin beside the new one.
+            if active.is_none() || found == Some(PinMode::Direct) {
+                self.late.guards.lock().add(guard, GuardState::Stays);
                 return Ok(());
             }
             self.remove_guard(guard).await?;

@@ -89,6 +89,8 @@ struct PinRmResponse {
 impl Kubo {
     /// Removes the pin of a CID and its guards.
     pub(in crate::kubo) async fn remove_pin(&self, cid: Cid) -> Result<(), IpfsError> {
+        // A guard that stays would count as a pin, although its removal may be on its way.
+        self.find_guards().await?;
         for _ in 0..ATTEMPTS_MAX {
             self.end_earlier_requests(cid).await?;
             let guards = self.pinned_guards(cid).await?;
