@@ -5,16 +5,16 @@ use crate::{
         Block, DAG_PB, RAW,
         dag_pb::{DagPbLink, DagPbNode},
         hash::{HashFunction, IDENTITY, build_cid, inline_data, multihash_key},
-        unixfs::{UnixFs, UnixFsType},
     },
     id::{Cid, WideCid},
-    pin::PinMode,
 };
 
 /// Start of the data of a ticket.
 const TICKET_PREFIX: &str = "ipfs-cluster-unpin-";
-/// Start of the name of the link of a guard.
+/// Start of the data of a guard.
 const GUARD_PREFIX: &str = "ipfs-cluster-guard-";
+/// Length of the hash of a large guard. Its rarity lets a client find guards in a list of pins.
+const GUARD_DIGEST_BYTES: usize = 27;
 
 /// Label of the key that is the identity of the node.
 pub const OWN_KEY: &str = "self";
@@ -32,31 +32,6 @@ pub fn spared_entry() -> (String, String) {
         "the mutable files have the entry of an `ipfs gc`".to_owned(),
         next,
     )
-}
-
-/// Returns a directory that links to the roots of pins. Its names begin with a prefix.
-#[must_use]
-pub fn directory_of(pins: &[(Cid, PinMode)], prefix: &str) -> Block {
-    let links = pins.iter().enumerate().map(|(n, (cid, mode))| DagPbLink {
-        cid: match mode {
-            PinMode::Recursive => *cid,
-            // A raw block has no links.
-            PinMode::Direct => Cid(WideCid::new_v1(RAW, *cid.0.hash())),
-        },
-        name: format!("{prefix}{n:05}").into(),
-        dag_size: 0,
-    });
-    let node = DagPbNode {
-        links: links.collect(),
-        data: Some(UnixFs::new(UnixFsType::Directory).encode()),
-    };
-    let data = node.encode();
-    let cid = Cid(WideCid::new_v1(
-        DAG_PB,
-        HashFunction::SHA2_256.digest(&data),
-    ));
-    let data = data.into();
-    Block { cid, data }
 }
 
 /// Direct pin that permits one request to unpin a CID.
@@ -96,50 +71,61 @@ impl Ticket {
     }
 }
 
-/// Recursive pin of a directory with one link. It keeps content during one request to pin that.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Guard {
-    /// Target of the link.
-    pub content: Cid,
-    /// Random number of the request.
-    pub nonce: u64,
-}
-
-impl Guard {
-    /// Returns the directory. For a CID of more than 75 bytes, it may not be inline, and then passes for an ordinary pin.
-    #[must_use]
-    pub fn block(self) -> Block {
-        let prefix = format!("{GUARD_PREFIX}{:x}-", self.nonce);
-        let Block { cid, data } = directory_of(&[(self.content, PinMode::Recursive)], &prefix);
-        let cid = build_cid(1, DAG_PB, IDENTITY, data.len(), &data).unwrap_or(cid);
-        Block { cid, data }
-    }
-
-    /// Returns the CID of the directory.
-    #[must_use]
-    pub fn cid(self) -> Cid {
-        self.block().cid
-    }
-
-    /// Recognizes a pin.
-    #[must_use]
-    pub fn parse(pin: Cid) -> Option<Self> {
-        let link = DagPbNode::decode(inline_data(&pin)?).ok()?.links.pop()?;
-        let name = str::from_utf8(&link.name).ok()?;
-        let (nonce, _) = name.strip_prefix(GUARD_PREFIX)?.split_once('-')?;
-        let guard = Self {
-            content: link.cid,
-            nonce: u64::from_str_radix(nonce, 16).ok()?,
-        };
-        (guard.cid() == pin).then_some(guard)
-    }
-}
-
-/// Returns the CID for which a pin of Kubo counts: none for a ticket, and the content for a guard.
+/// Returns the block of a guard: a recursive pin that fetches content before the content gets its own pin.
+///
+/// The block is inline if it fits.
 #[must_use]
-pub fn content_of(pin: Cid) -> Option<Cid> {
-    let content = Guard::parse(pin).map_or(pin, |guard| guard.content);
-    Ticket::parse(pin).is_none().then_some(content)
+pub fn guard_block(links: &[Cid], nonce: u64) -> Option<Block> {
+    let link = |cid: &Cid| DagPbLink {
+        cid: *cid,
+        name: Vec::new(),
+        dag_size: 0,
+    };
+    let node = DagPbNode {
+        links: links.iter().map(link).collect(),
+        data: Some(format!("{GUARD_PREFIX}{nonce:x}").into()),
+    };
+    let data = node.encode();
+    let cid = build_cid(1, DAG_PB, IDENTITY, data.len(), &data).or_else(|| {
+        build_cid(
+            1,
+            DAG_PB,
+            HashFunction::SHA2_256.code(),
+            GUARD_DIGEST_BYTES,
+            &data,
+        )
+    })?;
+    Some(Block {
+        cid,
+        data: data.into(),
+    })
+}
+
+/// Returns whether a CID has the form of a guard. Only the block tells for sure.
+#[must_use]
+pub fn may_be_guard(pin: Cid) -> bool {
+    pin.0.codec() == DAG_PB
+        && inline_data(&pin).map_or(
+            pin.0.hash().digest().len() == GUARD_DIGEST_BYTES,
+            has_guard_data,
+        )
+}
+
+/// Returns whether a block is that of a guard.
+#[must_use]
+pub fn is_guard(pin: Cid, block: &[u8]) -> bool {
+    may_be_guard(pin) && has_guard_data(block)
+}
+
+fn has_guard_data(block: &[u8]) -> bool {
+    let data = DagPbNode::decode(block).ok().and_then(|node| node.data);
+    data.is_some_and(|data| data.starts_with(GUARD_PREFIX.as_bytes()))
+}
+
+/// Returns whether the CID alone shows that a pin is a ticket or a guard, and thus no content.
+#[must_use]
+pub fn is_reserved(pin: Cid) -> bool {
+    Ticket::parse(pin).is_some() || inline_data(&pin).is_some_and(|block| is_guard(pin, block))
 }
 
 #[cfg(test)]
@@ -148,17 +134,19 @@ mod tests {
 
     #[test]
     fn tickets_and_guards_are_recognized() {
-        let inline = |len| build_cid(1, RAW, IDENTITY, len, &vec![1; len]).unwrap();
+        let content = build_cid(1, DAG_PB, 0x12, GUARD_DIGEST_BYTES, b"").unwrap();
+        assert!(!is_reserved(content) && !is_guard(content, b""));
         for nonce in [0, u64::MAX] {
-            let key = u128::from(nonce) << 64;
-            assert_eq!(content_of(Ticket { key, nonce }.cid()), None);
-            for content in [directory_of(&[], "").cid, inline(0), inline(71)] {
-                assert_eq!(content_of(Guard { content, nonce }.cid()), Some(content));
-                assert_eq!(content_of(content), Some(content));
+            let ticket = Ticket {
+                key: u128::from(nonce) << 64,
+                nonce,
+            };
+            assert_eq!(Ticket::parse(ticket.cid()), Some(ticket));
+            for links in [1, 100] {
+                let Block { cid, data } = guard_block(&vec![content; links], nonce).unwrap();
+                assert!(is_guard(cid, &data));
+                assert_eq!(is_reserved(cid), links == 1);
             }
-            let content = inline(128);
-            let hashed = Guard { content, nonce }.cid();
-            assert_eq!(content_of(hashed), Some(hashed));
         }
     }
 }

@@ -85,27 +85,39 @@ impl CommandContext {
         }
         self.encoding.print(&found)?;
         let reason = exit_reason(&found, &selection, !waits);
-        if found.copies().pending > 0
-            && let Some(cid) = self.pin_without_copy(&selection).await?
-        {
-            eprintln!("{cid} has no copy to verify; see `ipfs-cluster-ctl pin explain {cid}`");
-            return Ok(ExitReason::ProblemFound);
+        if reason != ExitReason::Success {
+            return Ok(reason);
         }
-        Ok(reason)
+        match self.pin_without_copy(&selection).await {
+            Ok(Some(cid)) => {
+                eprintln!(
+                    "{cid} has content without a copy; see `ipfs-cluster-ctl pin explain {cid}`"
+                );
+                Ok(ExitReason::ProblemFound)
+            }
+            // A peer that has just started cannot select by class.
+            Err(error) if found.copies().pending > 0 => Err(error.into()),
+            _ => Ok(reason),
+        }
     }
 
-    /// Returns a selected pin of which no peer has a copy.
+    /// Returns a selected pin of which no peer has a copy, or a root whose shards lack copies.
     async fn pin_without_copy(&self, selection: &VerifySelection) -> Result<Option<Cid>, Error> {
         let select = async |class| {
             let (mut conditions, mut query) = (selection.conditions.clone(), Query::default());
-            conditions.replicas.get_or_insert(class);
+            conditions.replicas = Some(class);
             conditions.add_to(&mut query);
             Ok::<_, Error>(self.client.select_statuses(&query).await?.pins)
         };
         let mut pins = match selection.cids.as_slice() {
             [] => {
-                let classes = stream::iter([ReplicaClass::Unavailable, ReplicaClass::Pending]);
-                classes.then(select).try_flatten().left_stream()
+                let classes = [ReplicaClass::Unavailable, ReplicaClass::Pending].into_iter();
+                let wanted = selection.conditions.replicas;
+                let classes = classes.filter(move |class| wanted.is_none_or(|it| it == *class));
+                stream::iter(classes)
+                    .then(select)
+                    .try_flatten()
+                    .left_stream()
             }
             cids => self
                 .client
@@ -116,7 +128,9 @@ impl CommandContext {
         .boxed_local();
         while let Some(pin) = pins.try_next().await? {
             let tally = Tally::of_statuses(None, pin.peer_map.values().map(|peer| peer.status));
-            if !tally.holders.is_empty() && tally.copies() == 0 {
+            if tally.copies() == 0
+                && self.client.explain(pin.cid).await?.class != Some(ReplicaClass::Replicated)
+            {
                 return Ok(Some(pin.cid));
             }
         }

@@ -301,7 +301,7 @@ impl Finding {
         };
         match error {
             "" => Self::new(message, step),
-            _ => Self::new(format!("{message}; last error: {error}"), step),
+            _ => Self::new(format!("{message}; error: {error}"), step),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use ipfs_cluster_ipfs::{IpfsError, SharedIpfs};
+use ipfs_cluster_ipfs::{IpfsError, IpfsNode as _, SharedIpfs};
 use tokio::time::sleep;
 
 use super::{Run, violated};
@@ -37,15 +37,20 @@ impl Run {
     /// Fails if a client has found a violation. Marks the files that the cluster may lose.
     pub(super) fn check_trash_clients(&self) -> Result<(), Violation> {
         // A full Kubo node collects by itself, and does not know the trash.
-        let mut faults = self.kubos.values().map(|kubo| kubo.node.fault());
-        let is_collecting = self.workload.is_collecting() || faults.any(|it| it == IpfsFault::Full);
+        let kubos = self.kubos.values().map(|kubo| &kubo.node);
+        let full = kubos.filter(|node| node.fault() == IpfsFault::Full);
+        let full = Vec::from_iter(full.filter_map(|node| node.node()));
+        let is_on_full_kubo = |cid| full.iter().any(|node| !node.must_fetch(&cid));
         let mut files = self.workload.trash_files().lock();
-        for file in files.values_mut() {
+        for (number, file) in files.iter_mut() {
             file.violation.take().map_or(Ok(()), Err)?;
             if !file.is_finished {
                 file.may_be_lost |= file.started_at <= self.data_lost_at
                     || !self.undrained.is_empty()
-                    || file.stage < Stage::Stored && is_collecting;
+                    || file.stage < Stage::Stored && self.workload.is_collecting()
+                    || (Stage::Trashed..Stage::Stored).contains(&file.stage)
+                        && !full.is_empty()
+                        && workload::cid(*number).is_some_and(is_on_full_kubo);
             }
         }
         Ok(())

@@ -88,7 +88,7 @@ pub(crate) fn hash_running_pin() {
     run_test(async {
         let (kubo, other) = (KuboDaemon::offline(), KuboDaemon::offline());
         let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
-        let mut cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
+        let cluster = Cluster::start(Setup::with_peers(1).with_ipfs_node(0, &address)).await;
         let (peer, data) = (&cluster.peers[0], random_bytes(400_000));
         let (first, last) = data.split_at(256 * 1024);
         let (cid, corrupt) = (add_unpinned(&kubo, &data), add_unpinned(&kubo, first));
@@ -103,14 +103,6 @@ pub(crate) fn hash_running_pin() {
         wait_for_end_of_warning(peer).await;
         let address = other.run(&["id", "--format=<addrs>"]);
         kubo.run(&["swarm", "connect", address.lines().next().unwrap()]);
-        // The second walk searches for the dropped block until its timeout. After a restart, the guard counts as the pin.
-        wait_until("guard", Duration::from_secs(30), || {
-            let pins = kubo.run(&["pin", "ls", "--type=recursive"]);
-            std::future::ready(pins.contains("bafyaa").then_some(()).ok_or(pins))
-        })
-        .await;
-        cluster.peers[0].kill();
-        cluster.restart(0).await;
         let lost = "unexpectedly_unpinned";
         cluster.wait_for_status(0, &cid, lost, 1).await;
     });
@@ -137,7 +129,8 @@ pub(crate) fn update_damaged_pin() {
             let listed = kubo.run(&["diag", "cmds", "--enc=json"]);
             let requests: Vec<serde_json::Value> = serde_json::from_str(&listed).unwrap();
             let mut active = requests.iter().filter(|request| request["Active"] == true);
-            let searches = active.any(|r| r["Command"] == "pin/add" && r["Args"][1] == new);
+            let searches =
+                active.any(|r| r["Command"] == "pin/add" && r["Options"]["progress"] == true);
             std::future::ready(searches.then_some(()).ok_or(listed))
         })
         .await;

@@ -7,9 +7,13 @@ use std::{
 };
 
 use futures::TryStreamExt;
-use ipfs_cluster_ipfs::IpfsNode;
-use ipfs_cluster_protocol::{id::Cid, kubo::Guard, pin::PinMode};
-use ipfs_cluster_tests::{Cluster, Follower, Setup, http, random_bytes, run_test, wait_until};
+use ipfs_cluster_ipfs::{IpfsNode, NodePinRequest};
+use ipfs_cluster_protocol::{
+    id::Cid,
+    kubo::{is_reserved, may_be_guard},
+    pin::PinMode,
+};
+use ipfs_cluster_tests::{Cluster, Setup, http, random_bytes, run_test, wait_until};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, copy},
     net::{TcpListener, TcpStream},
@@ -112,20 +116,6 @@ async fn deliver(kubo: &KuboDaemon, request: &[u8]) -> TcpStream {
     late
 }
 
-/// Has the effect of a `pin/add` that Kubo cancels during its last walk.
-fn cancel_late_pin(kubo: &KuboDaemon, request: &[u8], cid: &str) {
-    let request = String::from_utf8_lossy(request);
-    let value = |key| request.split(key).nth(1)?.split(['&', ' ']).next();
-    let name = format!("--name={}", value("&name=").unwrap_or_default());
-    kubo.run(&[
-        "pin",
-        "add",
-        &name.replace("%20", " "),
-        value("?arg=").unwrap(),
-    ]);
-    kubo.run(&["pin", "rm", cid]);
-}
-
 fn assert_survives(kubo: &KuboDaemon, cid: &str) {
     kubo.run(&["repo", "gc"]);
     kubo.run(&["dag", "stat", "--offline", cid]);
@@ -135,8 +125,12 @@ fn assert_survives(kubo: &KuboDaemon, cid: &str) {
 async fn wait_for_only_pin(kubo: &KuboDaemon, cid: &str) {
     wait_until("only the pin", Duration::from_secs(60), || {
         let list = |mode| kubo.run(&["pin", "ls", "--quiet", "--type", mode]);
-        let pins = list("recursive") + &list("direct");
-        let is_alone = pins.contains(cid) && !pins.contains("bafya") && !pins.contains("bafkqa");
+        let pins = list("recursive") + "\n" + &list("direct");
+        let is_left = |pin: &str| {
+            pin.parse()
+                .is_ok_and(|pin| is_reserved(pin) || may_be_guard(pin))
+        };
+        let is_alone = pins.contains(cid) && !pins.split_whitespace().any(is_left);
         ready(is_alone.then_some(()).ok_or(pins))
     })
     .await;
@@ -229,105 +223,68 @@ pub(crate) fn copy_on_silent_node_is_not_pinned() {
     });
 }
 
-pub(crate) fn late_pin_brings_its_guard() {
+pub(crate) fn late_pin_removes_no_pin() {
+    run_test(async {
+        for command in ["pin/add", "pin/update"] {
+            let kubo = KuboDaemon::offline();
+            let mut relay = Relay::start(&kubo).await;
+            relay.keep(command);
+            let mut cluster = start_peer(&relay).await;
+            let data = random_bytes(2_000_000);
+            let cid = http::add(cluster.peers[0].rest_port(), "name=photos", &data).await;
+            let request = relay.request().await;
+            // Only a `pin/add` of the content could remove its pin.
+            assert_eq!(
+                String::from_utf8_lossy(&request).contains(&cid),
+                command == "pin/update"
+            );
+            cluster.peers[0].kill();
+            for _ in 0..2 {
+                let mut late = deliver(&kubo, &request).await;
+                late.shutdown().await.unwrap();
+                copy(&mut late, &mut tokio::io::sink()).await.unwrap();
+            }
+            assert_survives(&kubo, &cid);
+            cluster.restart(0).await;
+            wait_for_only_pin(&kubo, &cid).await;
+            assert!(
+                kubo.run(&["pin", "ls", "--names", "--type=recursive"])
+                    .contains("photos")
+            );
+            assert_eq!(cluster.peers[0].ctl(&["pin", "rm", "--wait", &cid]).0, 0);
+            kubo.run(&["repo", "gc"]);
+            assert!(kubo.client().lacks_block(cid.parse().unwrap()).await);
+        }
+    });
+}
+
+/// `pin/update` keeps a direct pin of its target.
+pub(crate) fn direct_pin_becomes_recursive() {
     run_test(async {
         let kubo = KuboDaemon::offline();
-        let mut relay = Relay::start(&kubo).await;
-        relay.keep("pin/add");
+        let relay = Relay::start(&kubo).await;
         let mut cluster = start_peer(&relay).await;
-        let data = random_bytes(400_000);
-        let cid = http::add(cluster.peers[0].rest_port(), "name=photos", &data).await;
-        let (request, content) = (relay.request().await, cid.parse::<Cid>().unwrap());
-        cluster.peers[0].kill();
-        cancel_late_pin(&kubo, &request, &cid);
+        let data = random_bytes(2_000_000);
+        let cid = http::add(cluster.peers[0].rest_port(), "no-pin=true", &data).await;
+        let (client, content) = (kubo.client(), cid.parse::<Cid>().unwrap());
+        for mode in [PinMode::Direct, PinMode::Recursive] {
+            let request = NodePinRequest::new(content, mode, "mine");
+            client.pin(request, Box::new(drop)).await.unwrap();
+            assert_eq!(client.pin_mode(content).await, Ok(Some(mode)));
+        }
         assert_survives(&kubo, &cid);
-
-        // `replace-kubo` copies the content instead of the guard.
-        let pins = kubo.client().named_pins(PinMode::Recursive).await.unwrap();
-        let pins: Vec<_> = pins.try_collect().await.unwrap();
+        let peer = &mut cluster.peers[0];
+        peer.stop().await;
+        let replaced = peer.command(&["replace-kubo"]).output().unwrap();
+        assert!(replaced.status.success(), "{replaced:?}");
+        let outside = std::fs::read_to_string(peer.dir.join("pins-outside-cluster.json")).unwrap();
         assert!(
-            pins.iter()
-                .any(|it| it.cid == content && it.name == "photos")
-        );
-        assert!(pins.iter().all(|it| Guard::parse(it.cid).is_none()));
-
-        cluster.restart(0).await;
-        wait_for_only_pin(&kubo, &cid).await;
-        assert!(
-            kubo.run(&["pin", "ls", "--names", "--type=recursive"])
-                .contains("photos")
+            outside.contains(&cid) && !outside.contains("direct"),
+            "{outside}"
         );
 
-        // A guard hides the direct pin that its request was to replace.
-        cluster.peers[0].kill();
-        cancel_late_pin(&kubo, &request, &cid);
-        kubo.run(&["pin", "add", "--recursive=false", &cid]);
-        let pins: Vec<_> = kubo
-            .client()
-            .pins()
-            .await
-            .unwrap()
-            .try_collect()
-            .await
-            .unwrap();
-        let modes = pins
-            .iter()
-            .filter_map(|(cid, mode)| (*cid == content).then_some(*mode));
-        assert_eq!(Vec::from_iter(modes), [PinMode::Recursive]);
-        let direct = kubo.client().named_pins(PinMode::Direct).await.unwrap();
-        assert_eq!(direct.try_collect::<Vec<_>>().await.unwrap().len(), 0);
-
-        // An unpin also ends a guard that is new to its client.
-        kubo.client().unpin(content).await.unwrap();
-        kubo.run(&["repo", "gc"]);
-        assert!(kubo.client().lacks_block(content).await);
-    });
-}
-
-pub(crate) fn unpin_ends_guard_of_late_pin() {
-    run_test(async {
-        let kubo = KuboDaemon::offline();
-        let mut relay = Relay::start(&kubo).await;
-        relay.keep("pin/add");
-        let cluster = start_peer(&relay).await;
-        let peer = &cluster.peers[0];
-        let cid = http::add(peer.rest_port(), "", &random_bytes(400_000)).await;
-        cancel_late_pin(&kubo, &relay.request().await, &cid);
-        assert_eq!(peer.ctl(&["pin", "rm", "--wait", &cid]).0, 0);
-        kubo.run(&["repo", "gc"]);
-        assert!(kubo.client().lacks_block(cid.parse().unwrap()).await);
-    });
-}
-
-pub(crate) fn follower_keeps_its_pins() {
-    run_test(async {
-        let kubo = KuboDaemon::offline();
-        let mut relay = Relay::start(&kubo).await;
-        relay.keep("pin/add");
-        let setup = Setup::with_peers(1).with_env(
-            "CLUSTER_EMBEDDED_GATEWAYLISTENMULTIADDRESS",
-            "/ip4/127.0.0.1/tcp/0",
-        );
-        let mut cluster = Cluster::start(setup).await;
-        let peer = &cluster.peers[0];
-        let cid = http::add(peer.rest_port(), "", &random_bytes(400_000)).await;
-        let gateway = format!("--gateway=http://127.0.0.1:{}", peer.gateway_port());
-        let (_, created, _) = peer.ctl(&["catalog", "create", "archive", "--all", &gateway]);
-        let mut follower = Follower::default();
-        follower.start(&[created.lines().last().unwrap(), "--ipfs", &relay.address]);
-        let request = relay.request().await;
-        follower.until_pinned(&[&cid]).await;
-
-        // The follower has the last copy of a pin that has left the catalog.
-        assert_eq!(peer.ctl(&["pin", "rm", "--wait", &cid]).0, 0);
-        follower.until_status("0 of 0 pins selected").await;
-        cluster.peers[0].kill();
-        follower.kill();
-        cancel_late_pin(&kubo, &request, &cid);
-        assert_survives(&kubo, &cid);
-        follower.start(&[]);
-        wait_for_only_pin(&kubo, &cid).await;
-        follower.until_status("1 kept").await;
-        assert_eq!(follower.pins("kept"), [cid.as_str()]);
+        client.unpin(content).await.unwrap();
+        let pins: Vec<_> = client.pins().await.unwrap().try_collect().await.unwrap();
+        assert!(pins.iter().all(|(pin, _)| *pin != content));
     });
 }

@@ -268,19 +268,14 @@ const TESTS: &[(&str, &str, fn())] = &[
         late_requests::copy_on_silent_node_is_not_pinned,
     ),
     (
-        "unpin_on_kubo_ends_the_guard_of_a_late_pin",
+        "late_pin_on_kubo_removes_no_pin",
         KUBO,
-        late_requests::unpin_ends_guard_of_late_pin,
+        late_requests::late_pin_removes_no_pin,
     ),
     (
-        "late_pin_on_kubo_brings_its_guard",
+        "direct_pin_on_kubo_becomes_recursive",
         KUBO,
-        late_requests::late_pin_brings_its_guard,
-    ),
-    (
-        "follower_keeps_its_pins_after_a_late_pin",
-        KUBO,
-        late_requests::follower_keeps_its_pins,
+        late_requests::direct_pin_becomes_recursive,
     ),
     (
         "status_of_a_sharded_root_names_a_lost_shard",

@@ -4,7 +4,7 @@ use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::{Client, Error};
 use ipfs_cluster_protocol::{
     content::EMPTY_DIRECTORY,
-    kubo::{OWN_KEY, SPARED_PATH, content_of, spared_entry},
+    kubo::{OWN_KEY, SPARED_PATH, is_reserved, spared_entry},
 };
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -63,14 +63,6 @@ struct Key {
 }
 
 impl KuboPin {
-    /// Applies [`content_of`] to the pins that a peer on that node has left.
-    fn into_content(mut self) -> Option<Self> {
-        if let Ok(pin) = self.cid.parse() {
-            self.cid = content_of(pin)?.to_string();
-        }
-        Some(self)
-    }
-
     fn into_entry(self, mode: &str, origins: &[String]) -> Result<Entry, InvalidLine> {
         let mut keys = Map::new();
         if mode == "direct" {
@@ -99,7 +91,9 @@ pub(super) async fn list_node(
         let mut chunks = pins.try_chunks(PAGE_PINS);
         while let Some(chunk) = chunks.try_next().await.transpose() {
             let chunk = chunk.map_err(|e| service.describe(&e.1.into()))?;
-            let pins = chunk.into_iter().filter_map(KuboPin::into_content);
+            let pins = chunk
+                .into_iter()
+                .filter(|pin| !pin.cid.parse().is_ok_and(is_reserved));
             let entries = pins.map(|pin| pin.into_entry(mode, &origins));
             intake.take(entries.map(|entry| (0, entry))).await;
         }

@@ -62,7 +62,7 @@ impl ReceivedContent {
     ///
     /// The first request stays, because it keeps a garbage collection of Kubo from the blocks.
     ///
-    /// Kubo removes a pin before it pins the CID again, so the end of one request can leave only its guard although the other
+    /// A node may remove a pin before it pins the CID again, so the end of one request can leave no pin although the other
     /// one has succeeded. After a repetition, only `is_pinned` counts, which waits for the end of dropped requests.
     pub(super) async fn repeating<F, P>(
         &self,

@@ -323,9 +323,7 @@ impl Run<'_> {
             return Ok(Examined::Gone);
         };
         let (cluster, cid) = (self.cluster, pin.spec.cid);
-        // A pin without its guard counts as no copy, but its blocks can be verified.
-        let mode = cluster.ipfs().pin_mode(cid).await?;
-        if !mode.is_some_and(|mode| mode.covers(pin.spec.mode)) {
+        if !cluster.ipfs().has_copy(cid, pin.spec.mode).await? {
             return Ok(self.examine_absent(&pin).await);
         }
         let mut repair = match !self.pass.is_scheduled() && self.has_other_copy(&pin) {

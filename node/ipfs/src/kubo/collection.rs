@@ -5,10 +5,17 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
-    id::Cid,
-    kubo::{SPARED_PATH, directory_of, spared_entry},
+    content::{
+        Block, DAG_PB, RAW,
+        dag_pb::{DagPbLink, DagPbNode},
+        hash::HashFunction,
+        unixfs::{UnixFs, UnixFsType},
+    },
+    id::{Cid, WideCid},
+    kubo::{SPARED_PATH, spared_entry},
     limits::JSON_BODY_BYTES_MAX,
     pin::PinMode,
 };
@@ -44,6 +51,29 @@ pub fn is_aborted_collection(error: &IpfsError) -> bool {
     matches!(error, IpfsError::Rejected(text) if text.starts_with(ABORTED))
 }
 
+/// Returns a directory that links to the roots of pins.
+fn directory_of(pins: &[(Cid, PinMode)]) -> Block {
+    let links = pins.iter().enumerate().map(|(n, (cid, mode))| DagPbLink {
+        cid: match mode {
+            PinMode::Recursive => *cid,
+            // A raw block has no links.
+            PinMode::Direct => Cid(WideCid::new_v1(RAW, *cid.0.hash())),
+        },
+        name: format!("{n:05}").into(),
+        dag_size: 0,
+    });
+    let node = DagPbNode {
+        links: links.collect(),
+        data: Some(UnixFs::new(UnixFsType::Directory).encode()),
+    };
+    let data = Bytes::from(node.encode());
+    let cid = Cid(WideCid::new_v1(
+        DAG_PB,
+        HashFunction::SHA2_256.digest(&data),
+    ));
+    Block { cid, data }
+}
+
 impl Kubo {
     /// Starts a collection that keeps the stored blocks of these pins.
     pub(super) async fn collect_sparing(
@@ -54,7 +84,7 @@ impl Kubo {
         if pins.is_empty() {
             return self.collect_garbage().await;
         }
-        let directory = directory_of(pins, "");
+        let directory = directory_of(pins);
         let copy = Command::new("files/cp")
             .with_argument("arg", format!("/ipfs/{}", directory.cid))
             .with_argument("arg", SPARED_PATH)

@@ -5,7 +5,12 @@ use std::{future::ready, sync::Arc};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use ipfs_cluster_protocol::{content::EMPTY_DIRECTORY, id::Cid, kubo::OWN_KEY, pin::PinMode};
+use ipfs_cluster_protocol::{
+    content::EMPTY_DIRECTORY,
+    id::Cid,
+    kubo::{OWN_KEY, is_reserved},
+    pin::PinMode,
+};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -72,11 +77,9 @@ struct KeyEntry {
 }
 
 impl Kubo {
-    /// Lists the pins of one mode with their names. Kubo may delay new pins until the list ends.
-    ///
-    /// The guard of an unfinished request appears as the pin of its content.
+    /// Lists the pins of one mode with their names, apart from tickets and inline guards. Kubo may delay new pins until the list ends.
     pub async fn named_pins(&self, mode: PinMode) -> Result<IpfsStream<NodePinRequest>, IpfsError> {
-        let (timeout, mut listing) = (self.timeouts.request, self.begin_listing(mode).await?);
+        let timeout = self.timeouts.request;
         let mut command = Command::new("pin/ls")
             .with_argument("stream", true)
             .with_argument("type", mode_name(mode));
@@ -97,28 +100,20 @@ impl Kubo {
                 pins.map(move |cid| Ok(NodePinRequest::new(parse_listed(&cid)?, mode, &name)));
             Ok(Some((stream::iter(pins), lines)))
         });
-        let pins = pages.try_flatten().try_filter_map(move |pin| {
-            let content = listing.admit(pin.cid);
-            ready(content.map(|cid| cid.map(|cid| NodePinRequest { cid, ..pin })))
-        });
-        Ok(pins.boxed())
+        let pins = pages.try_flatten();
+        Ok(pins.try_filter(|pin| ready(!is_reserved(pin.cid))).boxed())
     }
 
-    /// Returns the mode with which [`Self::named_pins`] has listed a CID. Changes nothing in Kubo.
+    /// Returns the strongest mode with which [`Self::named_pins`] lists a CID. Changes nothing in Kubo.
     #[doc(hidden)]
     pub async fn listed_pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
-        self.held_pin_mode(cid).await
+        self.stored_pin_mode(cid).await
     }
 
     /// Returns the name of a pin, or `None` without a pin of this mode. Old nodes report an empty name.
     pub async fn name_of_pin(&self, cid: Cid, mode: PinMode) -> Result<Option<String>, IpfsError> {
-        let with_name = self.supports_pin_names().await;
-        for pin in [cid].into_iter().chain(self.pinned_guards(cid).await?) {
-            if let Some(name) = self.pin_name(pin, mode, with_name).await? {
-                return Ok(Some(name));
-            }
-        }
-        Ok(None)
+        self.pin_name(cid, mode, self.supports_pin_names().await)
+            .await
     }
 
     /// Returns the root of the mutable files (`ipfs files`), or `None` if there are no files.

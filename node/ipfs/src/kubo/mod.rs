@@ -27,7 +27,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
-    kubo::content_of,
+    kubo::is_reserved,
     pin::PinMode,
 };
 use ipfs_cluster_runtime::{
@@ -137,6 +137,10 @@ struct SwarmPeersResponse {
 struct SwarmPeer {
     #[serde(rename = "Peer")]
     peer: PeerId,
+}
+
+fn reserved() -> IpfsError {
+    IpfsError::rejected("peers with Kubo reserve this CID for their own requests; unpin it")
 }
 
 /// Reads an integer, a number above `u64::MAX`, or the string of js-ipfs.
@@ -263,9 +267,8 @@ impl IpfsNode for Kubo {
         mut progress: Box<dyn FnMut(PinProgress) + Send>,
     ) -> Result<(), IpfsError> {
         self.denylist.check_cid(&request.cid)?;
-        if content_of(request.cid) != Some(request.cid) {
-            let text = "peers with Kubo reserve this CID for their own requests; unpin it";
-            return Err(IpfsError::rejected(text));
+        if is_reserved(request.cid) {
+            return Err(reserved());
         }
         self.end_earlier_requests(request.cid).await?;
         if request.mode != PinMode::Recursive || !self.update_pin(&request).await {
@@ -284,9 +287,7 @@ impl IpfsNode for Kubo {
 
     async fn pin_mode(&self, cid: Cid) -> Result<Option<PinMode>, IpfsError> {
         self.end_earlier_requests(cid).await?;
-        let mode = self.held_pin_mode(cid).await?;
-        self.start_tidying(Some(cid));
-        Ok(mode)
+        self.stored_pin_mode(cid).await
     }
 
     async fn pins(&self) -> Result<IpfsStream<(Cid, PinMode)>, IpfsError> {

@@ -3,14 +3,13 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use ipfs_cluster_protocol::{id::Cid, kubo::Guard, pin::PinMode};
+use ipfs_cluster_protocol::{id::Cid, pin::PinMode};
 use serde::{Deserialize, de};
 use tokio::time::Instant;
 
 use super::{
     Kubo,
-    late::{RunningGuard, single_walk},
-    rpc::{Command, RpcResponse, is_answered},
+    rpc::{Command, RpcResponse},
 };
 use crate::{IpfsError, IpfsNode, IpfsStream, NodePinRequest, PinProgress};
 
@@ -128,60 +127,52 @@ impl Kubo {
         request: &NodePinRequest,
         progress: &mut (dyn FnMut(PinProgress) + Send),
     ) -> Result<(), IpfsError> {
+        // Only a node with names removes an existing pin.
+        if self.has_pin_names().await != Ok(false) {
+            self.search_root(request.cid).await?;
+            if request.mode == PinMode::Recursive && !self.late.takes_one_argument() {
+                return Box::pin(self.add_guarded_pin(request, progress)).await;
+            }
+        }
+        self.send_pin(request, None, progress).await
+    }
+
+    /// Runs `pin/add` for the content, or for its guard.
+    pub(super) async fn send_pin(
+        &self,
+        request: &NodePinRequest,
+        guard: Option<Cid>,
+        progress: &mut (dyn FnMut(PinProgress) + Send),
+    ) -> Result<(), IpfsError> {
         let has_names = self.has_pin_names().await;
-        let mut command = Command::new("pin/add")
-            .with_argument("arg", request.cid)
+        let command = match guard {
+            Some(guard) => Command::new("pin/add").with_hidden_argument(guard),
+            None => Command::new("pin/add").with_argument("arg", request.cid),
+        };
+        let mut command = command
             .with_argument("recursive", request.mode == PinMode::Recursive)
             .with_argument("progress", true);
         if !request.name.is_empty() && has_names == Ok(true) {
             command = command.with_argument("name", truncated_name(&request.name));
         }
-        let mut guard = None;
-        if has_names != Ok(false) {
-            self.search_root(request.cid).await?;
-            if request.mode == PinMode::Recursive {
-                guard = self.begin_guard(request.cid).await?;
-            }
+        let running = self.abandoned.begin(request.cid);
+        let response = Box::pin(running.send(self, command, has_names != Ok(false)));
+        let pinned = self.follow_pin(response, progress).await;
+        if !matches!(
+            pinned,
+            Err(IpfsError::Stalled(_) | IpfsError::Unreachable(_))
+        ) {
+            running.end();
         }
-        let mut send = async |guard: Option<&mut RunningGuard<'_>>| {
-            let (running, first) = (
-                self.abandoned.begin(request.cid),
-                guard.as_ref().map(|it| it.guard),
-            );
-            let command = command.clone().with_hidden_arguments(first.map(Guard::cid));
-            let response = async {
-                let response = running.send(self, command, has_names != Ok(false)).await;
-                if let Some(guard) = guard {
-                    guard.has_arrived = is_answered(&response);
-                }
-                response
-            };
-            let pinned = Box::pin(self.follow_pin(response, first, progress)).await;
-            if !matches!(
-                pinned,
-                Err(IpfsError::Stalled(_) | IpfsError::Unreachable(_))
-            ) {
-                running.end();
-            }
-            self.write_check.observe(pinned).map_err(pin_error)
-        };
-        let pinned = send(guard.as_mut()).await?;
-        if let Some(running) = guard {
-            if self.late.has_only_first(running.guard.cid(), &pinned) {
-                send(None).await?;
-            }
-            running.end(self).await;
-        }
-        Ok(())
+        self.write_check.observe(pinned).map_err(pin_error)
     }
 
-    /// Waits until a pin is complete, or until its progress stalls. Returns the CIDs that the node has pinned.
+    /// Waits until a pin is complete, or until its progress stalls.
     async fn follow_pin(
         &self,
         response: impl Future<Output = Result<RpcResponse, IpfsError>>,
-        guard: Option<Guard>,
         progress: &mut (dyn FnMut(PinProgress) + Send),
-    ) -> Result<Vec<String>, IpfsError> {
+    ) -> Result<(), IpfsError> {
         // A node without progress (js-ipfs) responds when the pin is complete.
         let started_at = Instant::now();
         let mut lines = match response.await {
@@ -190,8 +181,8 @@ impl Kubo {
             }
             response => response?.lines(),
         };
-        let (mut seen, mut shown) = (PinProgress::default(), PinProgress::default());
-        let (mut pinned, mut is_fetching) = (None, true);
+        let mut seen = PinProgress::default();
+        let mut done = false;
         let mut last_progress = Instant::now();
         loop {
             let deadline = last_progress + self.timeouts.pin;
@@ -206,28 +197,23 @@ impl Kubo {
                 line => line?,
             };
             let Some(line) = line else { break };
-            pinned = line.pins.or(pinned);
+            done |= line.pins.is_some();
             let blocks = line.progress.unwrap_or(seen.blocks);
             let bytes = line.bytes.unwrap_or(seen.bytes);
             if (blocks, bytes) != (seen.blocks, seen.bytes) {
                 seen = PinProgress { blocks, bytes };
-                let mut next = seen;
-                if let Some(guard) = guard {
-                    is_fetching =
-                        is_fetching && (bytes == 0 || self.has_guard(guard).await == Ok(false));
-                    next = single_walk(guard, seen, is_fetching);
-                    next.bytes = next.bytes.max(shown.bytes);
-                }
-                if std::mem::replace(&mut shown, next) != next {
-                    progress(next);
-                }
                 last_progress = Instant::now();
-            } else if pinned.is_none() && last_progress.elapsed() >= limit {
+                progress(seen);
+            } else if !done && last_progress.elapsed() >= limit {
                 return Err(IpfsError::Stalled(limit));
             }
         }
-        let text = "the IPFS node ended the pin without a result";
-        pinned.ok_or_else(|| IpfsError::Unreachable(text.into()))
+        if done {
+            Ok(())
+        } else {
+            let text = "the IPFS node ended the pin without a result";
+            Err(IpfsError::Unreachable(text.into()))
+        }
     }
 
     /// Creates a pin with `pin/update`, which is faster if a previous version is pinned. Returns
@@ -239,6 +225,10 @@ impl Kubo {
         let Ok(Some(old_name)) = self.pin_name(from, PinMode::Recursive, true).await else {
             return false;
         };
+        // The new pin would keep the name of the old one.
+        if old_name != truncated_name(&request.name) && self.supports_pin_names().await {
+            return false;
+        }
         let command = Command::new("pin/update")
             .with_argument("arg", from)
             .with_argument("arg", request.cid)
@@ -248,8 +238,7 @@ impl Kubo {
             .rpc
             .post_json::<de::IgnoredAny>(command, self.timeouts.request);
         match updated.await {
-            // The new pin has the name of the old one, which `pin/add` can change.
-            Ok(_) => old_name == truncated_name(&request.name) || !self.supports_pin_names().await,
+            Ok(_) => true,
             Err(error) => {
                 tracing::debug!(cid = %request.cid, %from, %error, "failed to update pin, using pin/add");
                 false

@@ -71,10 +71,9 @@ impl Command {
         Self { tag, ..self }
     }
 
-    /// Adds arguments that precede those of [`Self::with_argument`].
-    pub(super) fn with_hidden_arguments(mut self, cids: impl IntoIterator<Item = Cid>) -> Self {
-        let arguments = cids.into_iter().map(|cid| format!("arg={cid}&"));
-        self.hidden.extend(arguments);
+    /// Adds an argument that precedes those of [`Self::with_argument`].
+    pub(super) fn with_hidden_argument(mut self, cid: Cid) -> Self {
+        self.hidden = format!("{}arg={cid}&", self.hidden);
         self
     }
 

@@ -9,7 +9,7 @@ use std::{
 use futures::{StreamExt, TryStreamExt};
 use ipfs_cluster_protocol::{
     content::{self, Block},
-    kubo::{Guard, Ticket},
+    kubo::{Ticket, guard_block},
 };
 use ipfs_cluster_tests::stubs::http_server::{
     ReceivedRequest, ScriptedConnect, ScriptedServer, Step, addr, chunk, chunked_head, end, plain,
@@ -61,11 +61,10 @@ fn kubo(server: &Arc<ScriptedServer>) -> Kubo {
     without_leftovers(kubo)
 }
 
-/// Returns a new client that does not search for tickets and guards.
+/// Returns a new client that does not search for tickets.
 fn without_leftovers(kubo: Kubo) -> Kubo {
     let late = Arc::<late::LateRequests>::default();
     late.found_tickets.set(()).unwrap();
-    late.found_guards.set(()).unwrap();
     Kubo { late, ..kubo }
 }
 
@@ -81,8 +80,8 @@ fn with_root(
         "version" => recorded("version"),
         "block/stat" => plain(200, "{}"),
         "pin/rm" => recorded("pin-rm"),
-        // The node has no guard.
-        "pin/ls" if got.target.contains("arg=bafya") => recorded("pin-ls-stream-arg-not-pinned"),
+        "block/get" => plain(500, r#"{"Message":"block was not found locally"}"#),
+        "pin/update" if got.target.contains("unpin=true") => recorded("pin-update"),
         _ => steps(got),
     })
 }
@@ -213,40 +212,18 @@ async fn recursive_pin_is_found_with_one_request() {
 
 #[tokio::test]
 async fn pin_add_reports_progress() {
-    // The content has 4 blocks of 100 bytes. Kubo counts the guard, and then the content twice.
-    let queries = Mutex::new(0);
-    let server = ScriptedServer::new(move |got| {
-        let queries = &mut *queries.lock().unwrap();
-        match command(&got.target) {
-            "version" => recorded("version"),
-            "pin/add" => {
-                let guard = cid(got.target.split(['=', '&']).nth(1).unwrap());
-                let size = guard.0.hash().digest().len();
-                let line =
-                    |n: usize| format!("{{\"Progress\":{},\"Bytes\":{}}}\n", n + 1, size + 100 * n);
-                let lines = [0, 3, 5, 8].map(line).concat();
-                plain(
-                    200,
-                    &format!("{lines}{{\"Pins\":[\"{guard}\",\"{ROOT}\"]}}\n"),
-                )
-            }
-            "pin/ls" if *queries < 2 => {
-                *queries += 1;
-                recorded("pin-ls-stream-arg-not-pinned")
-            }
-            "pin/ls" => recorded("pin-ls-arg-stream"),
-            _ => recorded("pin-rm"),
-        }
-    });
+    let server = with_root(|_| recorded("pin-add-progress-with-provider"));
     let (result, reported) = pin(&kubo(&server), request(PinMode::Recursive)).await;
     result.unwrap();
-    let reported = Vec::from_iter(reported.iter().map(|it| (it.blocks, it.bytes)));
-    assert_eq!(reported, [(2, 300), (3, 300), (4, 400)]);
     let targets = untagged(&server);
-    let guard = targets.last().unwrap().strip_prefix("pin/rm?arg=").unwrap();
-    assert_eq!(content_of(cid(guard)), Some(cid(ROOT)));
-    let add = format!("pin/add?arg={guard}&arg={ROOT}&recursive=true&progress=true");
-    assert_eq!(targets[1..3], [format!("block/stat?arg={ROOT}"), add]);
+    let guard = cid(targets[3].split(['=', '&']).nth(1).unwrap());
+    assert!(is_reserved(guard));
+    let add = format!("pin/add?arg={guard}&recursive=true&progress=true");
+    let update = format!("pin/update?arg={guard}&arg={ROOT}&unpin=true");
+    assert_eq!(targets[3..], [add, update]);
+    // The recorded numbers include the guard.
+    let (blocks, bytes) = (80, 20_975_530 - u64::from(guard.0.hash().size()));
+    assert_eq!(reported, [PinProgress { blocks, bytes }]);
 }
 
 #[tokio::test]
@@ -254,8 +231,11 @@ async fn node_that_takes_one_argument_gets_plain_requests() {
     let pins = Arc::new(Mutex::new(Vec::new()));
     let stored = pins.clone();
     let node = scripted_kubo(move |got| {
-        if ["version", "block/stat"].contains(&command(&got.target)) {
-            return recorded("version");
+        match command(&got.target) {
+            "version" | "block/stat" => return recorded("version"),
+            "pin/ls" => return recorded("pin-ls-stream-arg-not-pinned"),
+            "block/get" | "pin/update" => return plain(500, r#"{"Message":"unknown"}"#),
+            _ => {}
         }
         let (first, mut pins) = (
             got.target.split(['=', '&']).nth(1).unwrap(),
@@ -296,7 +276,7 @@ async fn pin_is_unknown_while_an_unpin_of_an_earlier_client_runs() {
 async fn tickets_and_guards_are_no_content() {
     let (node, content, nonce) = (scripted_kubo(|_| panic!("request")), cid(ROOT), 1);
     for reserved in [
-        Guard { content, nonce }.cid(),
+        guard_block(&[content], nonce).unwrap().cid,
         Ticket { key: 1, nonce }.cid(),
     ] {
         let (result, _) = pin(&node, NodePinRequest::new(reserved, PinMode::Recursive, "")).await;
@@ -375,7 +355,7 @@ async fn pin_stalls_without_progress_despite_output() {
     assert_eq!(start.elapsed().as_secs(), 120);
 
     let start = Instant::now();
-    let kubo = endless(|n| format!("{{\"Progress\":{}}}\n", 2 * (n / 200).min(3) + 1));
+    let kubo = endless(|n| format!("{{\"Progress\":{}}}\n", (n / 200).min(3) + 1));
     let (result, reported) = pin(&kubo, request(PinMode::Recursive)).await;
     assert!(matches!(result, Err(IpfsError::Stalled(_))), "{result:?}");
     assert_eq!(
@@ -443,7 +423,7 @@ async fn pin_update_is_tried_before_pin_add() {
     let server = serve("unknown-command");
     pin(&kubo(&server), wanted).await.0.unwrap();
     let targets = server.targets();
-    assert_eq!(targets[1], update);
+    assert!(targets.contains(&update));
     assert!(
         targets.iter().any(|it| command(it) == "pin/add"),
         "{targets:?}"
@@ -466,10 +446,8 @@ async fn updated_pin_gets_new_name() {
             ..NodePinRequest::new(cid(ROOT), PinMode::Recursive, name)
         };
         pin(&kubo(&server), wanted).await.0.unwrap();
-        let last = untagged(&server)
-            .into_iter()
-            .rfind(|it| ["pin/add", "pin/update"].contains(&command(it)))
-            .unwrap();
+        let mut targets = untagged(&server).into_iter();
+        let last = targets.rfind(|it| !it.contains("unpin=true")).unwrap();
         assert_eq!(last.starts_with("pin/add"), is_renamed, "{last}");
         assert_eq!(last.ends_with("name=new"), name == "new", "{last}");
     }
@@ -854,7 +832,7 @@ async fn pin_is_untouched_until_an_abandoned_request_has_ended() {
         }
         let targets = server.targets();
         let mut commands = Vec::from_iter(targets.iter().map(|target| command(target)));
-        commands.retain(|command| !["version", "block/stat"].contains(command));
+        commands.retain(|command| !["version", "block/stat", "block/get"].contains(command));
         let list = "diag/cmds";
         assert_eq!(commands[..4], ["pin/add", list, list, list]);
         assert!(commands[4..].contains(&next) && !commands[4..].contains(&list));

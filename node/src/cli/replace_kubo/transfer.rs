@@ -41,8 +41,21 @@ impl Transfer<'_> {
     pub(super) async fn copy(&self, list: &PinList) -> Result<Totals, CommandError> {
         let all = list.summary.pins;
         eprintln!("Copying {all} pins of Kubo.");
+        // Kubo can have a direct pin beside the recursive one.
+        let strongest = async |pin: NodePinRequest| {
+            let is_covered = pin.mode == PinMode::Direct
+                && self
+                    .kubo
+                    .listed_pin_mode(pin.cid)
+                    .await
+                    .map_err(kubo_failed)?
+                    == Some(PinMode::Recursive);
+            Ok((!is_covered).then_some(pin))
+        };
         let copy = async |pin: NodePinRequest| Ok((self.copy_pin(&pin).await, pin));
-        let results = stream::iter(list.pins()?).map_ok(copy);
+        let results = stream::iter(list.pins()?)
+            .try_filter_map(strongest)
+            .map_ok(copy);
         let mut results = Box::pin(results.try_buffer_unordered(CONCURRENT_PINS));
         let mut ticks = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -351,6 +351,9 @@ impl Cluster {
             !is_active && !self.is_silent(peer)
         };
         Box::pin(self.probe_members(is_unknown)).await;
+        if asks_all {
+            *self.0.observer.probed_at.lock() = Some(Instant::now());
+        }
     }
 
     /// Asks each selected member whose ping is still valid, because it may have stopped since.

@@ -139,19 +139,17 @@ impl Cluster {
         let view = self.status_view(false).await?;
         let mut worst = WorstPart {
             cid: list,
-            state: match shards {
-                Some(_) => PartState::Replicated,
-                None => PartState::Unread,
-            },
+            state: PartState::Replicated,
             doubted: None,
         };
+        let is_unread = shards.is_none();
         let parts = Vec::from_iter(once(list).chain(shards.into_iter().flatten()));
         for page in parts.chunks(PAGE_MAX) {
             let cids = page.to_vec();
             let pins = self.read_state(move |state| query::pins_by_cid(state, &cids));
             for (cid, pin) in page.iter().zip(pins.await?) {
                 let (state, doubted) = match pin {
-                    Some(pin) => self.part_state(&pin, &view),
+                    Some(pin) => self.part_state(&pin, &view, is_unread),
                     None => (PartState::NotPinned, None),
                 };
                 if state > worst.state {
@@ -164,10 +162,16 @@ impl Cluster {
     }
 
     /// Returns the state, and the name of a holder whose copy is in doubt.
-    fn part_state(&self, part: &Pin, view: &StatusView) -> (PartState, Option<String>) {
+    fn part_state(
+        &self,
+        part: &Pin,
+        view: &StatusView,
+        is_unread: bool,
+    ) -> (PartState, Option<String>) {
         let tally = view.tally(part, &self.0.tables, &self.0.replicas);
         let errors = || self.errors_of(&[part.seq]);
         let state = match tally.class() {
+            _ if is_unread && tally.copies() > 0 => PartState::Unread,
             _ if tally.is_lost() => PartState::Lost(Loss::of(&errors())),
             ReplicaClass::Unavailable => PartState::Unavailable,
             ReplicaClass::UnderReplicated => PartState::UnderReplicated,

@@ -195,9 +195,9 @@ pub(crate) struct PeerColumn {
 }
 
 impl PeerColumn {
-    /// Returns whether the peer cannot reach its IPFS node. Its copies then have the status `cluster_error`.
+    /// Returns whether the peer cannot vouch for its copies, which then have the status `cluster_error`. A shared store has them.
     pub(super) fn lacks_store(&self) -> bool {
-        self.uncounted == Some(StoreFault::Unreachable)
+        !matches!(self.uncounted, None | Some(StoreFault::Shared(_)))
     }
 }
 

@@ -1,228 +1,170 @@
-//! Keeps the content of a pin while `pin/add` replaces that pin.
+//! Adds a recursive pin without a request that can remove one.
 //!
-//! Kubo removes an existing recursive pin in order to rename it, and adds it again only after a walk that a closed connection
-//! cancels. `pin/add GUARD CID` first pins a directory with one link to the content, so even a late request brings its own
-//! protection. The price is a second walk through the stored blocks. Kubo replaces a direct pin without a walk.
-//!
-//! A guard counts as the pin of its content. It ends with the unpin, or when its request is over and Kubo has the pin itself.
+//! `pin/add` removes an existing recursive pin in order to rename it, and adds it again only after a walk that a closed
+//! connection cancels. So that request only pins a guard, a new block that links to the content. `pin/update` then moves the
+//! pin with its name to the content, and fails if the content has a pin or the guard has none. It skips the links that both
+//! have, so a guard also has those of the root. Kubo replaces a direct pin without a walk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use ipfs_cluster_protocol::{id::Cid, kubo::Guard, pin::PinMode};
+use ipfs_cluster_protocol::{
+    content::{Block, RAW, links::links},
+    id::Cid,
+    kubo::{guard_block, is_guard},
+    pin::PinMode,
+};
 use serde::de;
+use tokio::time::Instant;
 
 use super::{KNOWN_MAX, LateRequests};
 use crate::{
-    IpfsError, PinProgress,
-    kubo::{Kubo, rpc::Command},
+    IpfsError, NodePinRequest, PinProgress,
+    integrity::BlockState,
+    kubo::{
+        Kubo, reserved,
+        rpc::{Command, is_answered},
+    },
 };
 
-/// Maximum number of guards of a CID whose request may yet arrive. Each query of its pin looks for them.
-const AWAITED_MAX: usize = 8;
+/// Maximum number of links that a guard takes from the root, so that it is smaller than a block may be.
+const LINKS_MAX: usize = 20_000;
 
-/// Converts the progress of both walks, apart from the guard's own block, to that of one walk.
-pub(in crate::kubo) fn single_walk(
-    guard: Guard,
-    both: PinProgress,
-    is_fetching: bool,
-) -> PinProgress {
-    let bytes = both.bytes.saturating_sub(guard.block().data.len() as u64);
-    PinProgress {
-        // Each walk counts half, so that the second one is no stall.
-        blocks: both.blocks / 2,
-        bytes: if is_fetching { bytes } else { bytes / 2 },
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum GuardState {
-    /// The request has got no response, and may yet add the guard.
-    MayArrive,
-    Arrived,
-    /// The guard stays until the unpin, for example because Kubo does not tell whether the request is over.
-    Stays,
-}
-
-/// Guards that may have outlasted their request, by their nonces.
 #[derive(Debug, Default)]
 pub(super) struct Guards {
-    nonces: BTreeMap<Cid, BTreeMap<u64, GuardState>>,
-    count: usize,
+    running: BTreeSet<Cid>,
+    /// Guards that the ended requests for each CID may have left.
+    left: BTreeMap<Cid, Vec<Cid>>,
+    /// Listed pins with the form of a guard.
+    found: BTreeSet<Cid>,
 }
 
 impl Guards {
-    /// Adds a guard, or advances its state.
-    pub(super) fn add(&mut self, Guard { content, nonce }: Guard, state: GuardState) {
-        let nonces = self.nonces.get_mut(&content);
-        let of_cid = nonces.as_ref().map_or(0, |nonces| nonces.len());
-        if let Some(known) = nonces.and_then(|nonces| nonces.get_mut(&nonce)) {
-            *known = state.max(*known);
-        } else if match state {
-            GuardState::MayArrive => of_cid < AWAITED_MAX && self.count < KNOWN_MAX / 2,
-            _ => self.count < KNOWN_MAX,
-        } {
-            self.nonces.entry(content).or_default().insert(nonce, state);
-            self.count += 1;
-        }
-    }
-
-    fn remove(&mut self, Guard { content, nonce }: Guard) {
-        if let Some(nonces) = self.nonces.get_mut(&content) {
-            self.count -= usize::from(nonces.remove(&nonce).is_some());
-            if nonces.is_empty() {
-                self.nonces.remove(&content);
-            }
-        }
-    }
-
-    /// Returns those of one or all CIDs.
-    pub(super) fn known(&self, cid: Option<Cid>) -> Vec<(Guard, GuardState)> {
-        let selected = match cid {
-            Some(cid) => self.nonces.range(cid..=cid),
-            None => self.nonces.range(..),
-        };
-        let guards = selected.flat_map(|(&content, nonces)| {
-            nonces
-                .iter()
-                .map(move |(&nonce, &state)| (Guard { content, nonce }, state))
-        });
-        guards.collect()
-    }
-
-    /// Returns those of them that a client may be able to end.
-    pub(super) fn arrived(&self, cid: Option<Cid>) -> Vec<Guard> {
-        let known = self.known(cid).into_iter();
-        known
-            .filter_map(|(guard, state)| (state == GuardState::Arrived).then_some(guard))
-            .collect()
-    }
-}
-
-/// Guard of a running request. The client remembers it unless [`Self::end`] succeeds.
-pub(in crate::kubo) struct RunningGuard<'a> {
-    late: Option<&'a LateRequests>,
-    pub(in crate::kubo) guard: Guard,
-    /// Whether Kubo has begun to respond.
-    pub(in crate::kubo) has_arrived: bool,
-}
-
-impl RunningGuard<'_> {
-    /// Removes the guard after the result of its request.
-    pub(in crate::kubo) async fn end(mut self, kubo: &Kubo) {
-        if kubo.remove_guard(self.guard).await.is_ok() {
-            self.late = None;
+    pub(super) fn add_found(&mut self, pin: Cid) {
+        if self.found.len() < KNOWN_MAX && !self.running.contains(&pin) {
+            self.found.insert(pin);
         }
     }
 }
 
-impl Drop for RunningGuard<'_> {
+struct Running<'a> {
+    late: &'a LateRequests,
+    content: Cid,
+    guard: Cid,
+    is_gone: bool,
+}
+
+impl Drop for Running<'_> {
     fn drop(&mut self) {
-        if let Some(late) = self.late {
-            let state = match self.has_arrived {
-                true => GuardState::Arrived,
-                false => GuardState::MayArrive,
-            };
-            late.guards.lock().add(self.guard, state);
+        let mut guards = self.late.guards.lock();
+        guards.running.remove(&self.guard);
+        if !self.is_gone && guards.left.len() < KNOWN_MAX {
+            guards
+                .left
+                .entry(self.content)
+                .or_default()
+                .push(self.guard);
         }
     }
 }
 
 impl Kubo {
-    /// Returns the guard for a new request, if the node takes one.
-    pub(in crate::kubo) async fn begin_guard(
-        &self,
-        content: Cid,
-    ) -> Result<Option<RunningGuard<'_>>, IpfsError> {
-        if self.late.takes_one_argument() {
-            return Ok(None);
+    /// Stores the block of a new guard. With fewer links, `pin/update` only takes longer.
+    async fn put_guard(&self, content: Cid) -> Result<Block, IpfsError> {
+        let mut targets = vec![content];
+        if content.0.codec() != RAW
+            && let Ok(BlockState::Whole(root)) = self.read_stored(&content).await
+        {
+            if is_guard(content, &root) {
+                return Err(reserved());
+            }
+            let links = links(&content, &root).unwrap_or_default();
+            targets.extend(BTreeSet::from_iter(links).into_iter().take(LINKS_MAX));
         }
-        let (late, nonce) = (Some(&*self.late), rand::random());
-        let guard = Guard { content, nonce };
-        self.send_blocks(&[guard.block()]).await?;
-        Ok(Some(RunningGuard {
-            late,
+        let put = async |targets: &[Cid]| {
+            let block = guard_block(targets, rand::random()).ok_or_else(reserved)?;
+            self.send_blocks(std::slice::from_ref(&block)).await?;
+            Ok(block)
+        };
+        match put(&targets).await {
+            // A full disk still takes an inline guard.
+            Err(IpfsError::Rejected(_)) if targets.len() > 1 => put(&[content]).await,
+            block => block,
+        }
+    }
+
+    /// Pins content recursively. An existing pin gets its missing blocks, and keeps its name.
+    pub(in crate::kubo) async fn add_guarded_pin(
+        &self,
+        request: &NodePinRequest,
+        progress: &mut (dyn FnMut(PinProgress) + Send),
+    ) -> Result<(), IpfsError> {
+        let Block { cid: guard, data } = self.put_guard(request.cid).await?;
+        self.late.guards.lock().running.insert(guard);
+        let mut running = Running {
+            late: &self.late,
+            content: request.cid,
             guard,
-            has_arrived: false,
-        }))
-    }
-
-    pub(in crate::kubo) async fn has_guard(&self, guard: Guard) -> Result<bool, IpfsError> {
-        let name = self.pin_name(guard.cid(), PinMode::Recursive, false);
-        Ok(name.await?.is_some())
-    }
-
-    /// Returns those of the known guards of a CID that Kubo has.
-    pub(in crate::kubo) async fn pinned_guards(&self, cid: Cid) -> Result<Vec<Cid>, IpfsError> {
-        let (known, mut pinned) = (self.late.guards.lock().known(Some(cid)), Vec::new());
-        for (guard, state) in known {
-            match self.has_guard(guard).await? {
-                true => {
-                    self.late.guards.lock().add(guard, GuardState::Arrived);
-                    pinned.push(guard.cid());
-                }
-                false if state == GuardState::MayArrive => {}
-                false => self.late.guards.lock().remove(guard),
+            is_gone: false,
+        };
+        let mut of_content = |all: PinProgress| {
+            if let blocks @ 1.. = all.blocks.saturating_sub(1) {
+                let bytes = all.bytes.saturating_sub(data.len() as u64);
+                progress(PinProgress { blocks, bytes });
             }
+        };
+        let started_at = Instant::now();
+        self.send_pin(request, Some(guard), &mut of_content).await?;
+        let command = Command::new("pin/update")
+            .with_hidden_argument(guard)
+            .with_argument("arg", request.cid)
+            .with_argument("unpin", true);
+        let timeout = self.timeouts.request + 2 * started_at.elapsed();
+        let updated = self.rpc.post_json::<de::IgnoredAny>(command, timeout).await;
+        running.is_gone = updated.is_ok();
+        if running.is_gone || !is_answered(&updated) {
+            return updated.map(drop);
         }
-        Ok(pinned)
-    }
-
-    /// Returns the mode of a pin, which a known guard makes recursive.
-    pub(in crate::kubo) async fn held_pin_mode(
-        &self,
-        cid: Cid,
-    ) -> Result<Option<PinMode>, IpfsError> {
-        // A guard goes only after its pin has come, so it is queried first.
-        match self.pinned_guards(cid).await?.is_empty() {
-            true => self.stored_pin_mode(cid).await,
-            false => Ok(Some(PinMode::Recursive)),
+        if self.stored_pin_mode(request.cid).await? == Some(PinMode::Recursive) {
+            running.is_gone = self.remove_own_pin(guard).await.is_ok();
+            return Ok(());
+        }
+        // Kubo fails at the second argument.
+        let command = Command::new("pin/rm")
+            .with_hidden_argument(guard)
+            .with_hidden_argument(guard);
+        let removed = self.rpc.post_json(command, self.timeouts.request).await;
+        match removed.is_ok_and(|response| self.late.has_only_first(guard, response)) {
+            true => self.send_pin(request, None, progress).await,
+            false => self.write_check.observe(updated).map(drop),
         }
     }
 
-    async fn remove_guard(&self, guard: Guard) -> Result<(), IpfsError> {
-        let command = Command::new("pin/rm").with_argument("arg", guard.cid());
-        match self.rpc.post_json(command, self.timeouts.request).await {
-            Ok(de::IgnoredAny) | Err(IpfsError::NotPinned) => Ok(()),
-            Err(error) => Err(error),
+    /// Removes the guards that the own requests for a CID have left, so that no late `pin/update` pins it.
+    pub(super) async fn end_guards_of(&self, cid: Cid) -> Result<(), IpfsError> {
+        let left = self.late.guards.lock().left.get(&cid).cloned();
+        for guard in left.into_iter().flatten() {
+            // A list finds a guard whose removal is refused.
+            if let Err(error @ IpfsError::Unreachable(_)) = self.remove_own_pin(guard).await {
+                return Err(error);
+            }
+            let left = &mut self.late.guards.lock().left;
+            let others = left.entry(cid).or_default();
+            others.retain(|other| *other != guard);
+            if others.is_empty() {
+                left.remove(&cid);
+            }
         }
+        Ok(())
     }
 
-    /// Replaces the known guards of one or all CIDs by their pins. Returns the last refusal.
-    pub(super) async fn end_guards(&self, cid: Option<Cid>) -> Result<(), IpfsError> {
-        let (known, mut result) = (self.late.guards.lock().arrived(cid), Ok(()));
-        for guard in known {
-            match self.end_guard(guard).await {
-                Err(error @ IpfsError::Unreachable(_)) => return Err(error),
-                ended => result = ended.and(result),
+    pub(super) async fn end_found_guards(&self) -> Result<(), IpfsError> {
+        let found = std::mem::take(&mut self.late.guards.lock().found);
+        for pin in found {
+            if matches!(self.read_stored(&pin).await?, BlockState::Whole(block) if is_guard(pin, &block))
+            {
+                self.remove_own_pin(pin).await?;
             }
         }
-        result
-    }
-
-    async fn end_guard(&self, guard: Guard) -> Result<(), IpfsError> {
-        if self.has_guard(guard).await? {
-            let active = self.active_arguments().await?;
-            if active.as_ref().is_some_and(|it| it.contains(&guard.cid())) {
-                return Ok(());
-            }
-            let found = self.stored_pin_mode(guard.content).await?;
-            if found.is_none() {
-                // This command keeps the name, removes no other pin, and fails once an unpin has removed the guard.
-                let command = Command::new("pin/update")
-                    .with_argument("arg", guard.cid())
-                    .with_argument("arg", guard.content)
-                    .with_argument("unpin", false);
-                let _: de::IgnoredAny = self.rpc.post_json(command, self.timeouts.unpin).await?;
-                tracing::info!(cid = %guard.content, guard = %guard.cid(), "completed pin of interrupted request to Kubo");
-            }
-            // An update would keep a direct pin beside the new one.
-            if active.is_none() || found == Some(PinMode::Direct) {
-                self.late.guards.lock().add(guard, GuardState::Stays);
-                return Ok(());
-            }
-            self.remove_guard(guard).await?;
-        }
-        self.late.guards.lock().remove(guard);
         Ok(())
     }
 }

@@ -2,11 +2,12 @@
 //!
 //! A ticket is a direct pin that the client adds first. `pin/rm TICKET CID` fails at its first argument once the ticket is
 //! gone. Each request has its own ticket, and is sent only after Kubo has confirmed that, so a late ticket permits nothing.
+//! Kubo handles the arguments of a request in their order.
 
 use std::collections::BTreeSet;
 
 use ipfs_cluster_protocol::{id::Cid, kubo::Ticket};
-use serde::{Deserialize, de};
+use serde::de;
 use tokio::time::{Instant, sleep};
 
 use super::{KNOWN_MAX, LateRequests};
@@ -19,12 +20,8 @@ use crate::{
     },
 };
 
-/// Maximum number of requests for an unpin. A second one follows if a ticket or a guard has just gone.
+/// Maximum number of requests for an unpin. A second one follows if another client has revoked the ticket.
 const ATTEMPTS_MAX: usize = 3;
-
-fn with_ticket(name: &str, ticket: Ticket) -> Command {
-    Command::new(name).with_hidden_arguments([ticket.cid()])
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Tickets {
@@ -70,6 +67,20 @@ struct Running<'a> {
     is_open: bool,
 }
 
+impl<'a> Running<'a> {
+    fn begin(late: &'a LateRequests, cid: Cid) -> Result<Self, IpfsError> {
+        let (key, nonce) = (Ticket::key_of(cid), rand::random());
+        let (mut tickets, ticket) = (late.tickets.lock(), Ticket { key, nonce });
+        tickets.check_room()?;
+        tickets.running.insert(ticket);
+        Ok(Self {
+            late,
+            ticket,
+            is_open: false,
+        })
+    }
+}
+
 impl Drop for Running<'_> {
     fn drop(&mut self) {
         let mut tickets = self.late.tickets.lock();
@@ -80,69 +91,41 @@ impl Drop for Running<'_> {
     }
 }
 
-#[derive(Deserialize)]
-struct PinRmResponse {
-    #[serde(rename = "Pins")]
-    pins: Option<Vec<String>>,
-}
-
 impl Kubo {
-    /// Removes the pin of a CID and its guards.
+    /// Removes the pin of a CID.
     pub(in crate::kubo) async fn remove_pin(&self, cid: Cid) -> Result<(), IpfsError> {
-        // A guard that stays would count as a pin, although its removal may be on its way.
-        self.find_guards().await?;
+        self.end_earlier_requests(cid).await?;
         for _ in 0..ATTEMPTS_MAX {
-            self.end_earlier_requests(cid).await?;
-            let guards = self.pinned_guards(cid).await?;
-            match self.remove_with_ticket(cid, &guards).await {
-                Err(IpfsError::NotPinned) if self.held_pin_mode(cid).await?.is_some() => {}
-                Err(IpfsError::NotPinned) if !guards.is_empty() => return Ok(()),
+            match self.remove_with_ticket(cid).await {
+                Err(IpfsError::NotPinned) if self.stored_pin_mode(cid).await?.is_some() => {}
                 result => return result,
             }
         }
-        let text = "Kubo keeps the pin, because another program has interfered with each unpin";
+        let text =
+            "Kubo keeps the pin, because another program has removed the ticket of each unpin";
         Err(IpfsError::rejected(text))
     }
 
-    async fn remove_with_ticket(&self, cid: Cid, guards: &[Cid]) -> Result<(), IpfsError> {
-        let remove = async |command: Command| {
-            let command = command.with_argument("arg", cid);
-            let response = self.rpc.post_json(command, self.timeouts.unpin);
-            let PinRmResponse { pins } = response.await?;
-            Ok::<_, IpfsError>(pins.unwrap_or_default())
+    async fn remove_with_ticket(&self, cid: Cid) -> Result<(), IpfsError> {
+        let remove = |command: Command| {
+            self.rpc
+                .post_json(command.with_argument("arg", cid), self.timeouts.unpin)
         };
         if !self.late.takes_one_argument() {
-            let (key, nonce) = (Ticket::key_of(cid), rand::random());
-            let (late, ticket) = (&*self.late, Ticket { key, nonce });
-            late.tickets.lock().check_room()?;
-            late.tickets.lock().running.insert(ticket);
-            let mut running = Running {
-                late,
-                ticket,
-                is_open: false,
-            };
-            let add = with_ticket("pin/add", ticket).with_argument("recursive", false);
+            let mut running = Running::begin(&self.late, cid)?;
+            let ticket = running.ticket.cid();
+            let add = Command::new("pin/add")
+                .with_hidden_argument(ticket)
+                .with_argument("recursive", false);
             let _: de::IgnoredAny = self.rpc.post_json(add, self.timeouts.unpin).await?;
             running.is_open = true;
-            // A guard counts as the pin, so its removal needs the ticket, too.
-            let command = with_ticket("pin/rm", ticket);
-            let removed = remove(command.with_hidden_arguments(guards.iter().copied())).await;
+            let removed = remove(Command::new("pin/rm").with_hidden_argument(ticket)).await;
             running.is_open = !matches!(removed, Ok(_) | Err(IpfsError::NotPinned));
-            if !late.has_only_first(ticket.cid(), &removed?) {
+            if !self.late.has_only_first(ticket, removed?) {
                 return Ok(());
             }
         }
         remove(Command::new("pin/rm")).await.map(drop)
-    }
-
-    /// Returns whether Kubo had a ticket.
-    async fn remove_ticket(&self, ticket: Ticket) -> Result<bool, IpfsError> {
-        let command = with_ticket("pin/rm", ticket);
-        match self.rpc.post_json(command, self.timeouts.request).await {
-            Ok(de::IgnoredAny) => Ok(true),
-            Err(IpfsError::NotPinned) => Ok(false),
-            Err(error) => Err(error),
-        }
     }
 
     /// Returns the tickets of the requests that Kubo runs, or `None` if the node refuses the query.
@@ -160,7 +143,7 @@ impl Kubo {
         // This request waits as long as they do.
         let (started_at, nonce) = (Instant::now(), rand::random());
         if let Err(error @ IpfsError::Unreachable(_)) =
-            self.remove_ticket(Ticket { key: 0, nonce }).await
+            self.remove_own_pin(Ticket { key: 0, nonce }.cid()).await
         {
             return Err(error);
         }
@@ -172,7 +155,7 @@ impl Kubo {
     pub(super) async fn revoke_tickets(&self, cid: Option<Cid>) -> Result<(), IpfsError> {
         let (open, mut used) = (self.late.tickets.lock().open(cid), BTreeSet::new());
         for ticket in open {
-            match self.remove_ticket(ticket).await? {
+            match self.remove_own_pin(ticket.cid()).await? {
                 true => self.late.tickets.lock().open.remove(&ticket),
                 false => used.insert(ticket),
             };

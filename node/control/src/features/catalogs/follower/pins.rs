@@ -216,9 +216,7 @@ impl<'a> Pins<'a> {
         self.inventory.present.clear();
         let mut pins = ipfs.pins().await.map_err(node_error)?;
         while let Some((cid, mode)) = pins.try_next().await.map_err(node_error)? {
-            self.inventory
-                .present
-                .insert(self.inventory.rank(&cid), mode);
+            self.inventory.add_present(self.inventory.rank(&cid), mode);
         }
         self.compared_at = Instant::now();
         self.forget_missing().await.map(|()| true)

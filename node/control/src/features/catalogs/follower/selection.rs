@@ -148,7 +148,7 @@ impl Inventory {
         let mut pins = shared.ipfs.pins().await.map_err(node_error)?;
         while let Some((cid, mode)) = pins.try_next().await.map_err(node_error)? {
             let rank = inventory.rank(&cid);
-            inventory.present.insert(rank, mode);
+            inventory.add_present(rank, mode);
             if shared.owns_node() && !inventory.owned.contains_key(&rank) {
                 let pin = OwnedPin::new(CatalogEntry::new(cid, 0, mode));
                 corrections.push(store::row(OWNED, &rank, &pin));
@@ -209,6 +209,13 @@ impl Inventory {
 
     pub(super) fn rank(&self, cid: &Cid) -> Rank {
         self.rank_of_bytes(&cid.to_bytes())
+    }
+
+    /// Adds a listed pin. Kubo can have a direct pin beside the recursive one.
+    pub(super) fn add_present(&mut self, rank: Rank, mode: PinMode) {
+        if !self.has(&rank, mode) {
+            self.present.insert(rank, mode);
+        }
     }
 
     pub(super) fn has(&self, rank: &Rank, mode: PinMode) -> bool {
