@@ -122,7 +122,7 @@ fn has_guard_data(block: &[u8]) -> bool {
     data.is_some_and(|data| data.starts_with(GUARD_PREFIX.as_bytes()))
 }
 
-/// Returns whether the CID alone shows that a pin is a ticket or a guard, and thus no content.
+/// Returns whether a pin is a ticket or an inline guard, and thus no content.
 #[must_use]
 pub fn is_reserved(pin: Cid) -> bool {
     Ticket::parse(pin).is_some() || inline_data(&pin).is_some_and(|block| is_guard(pin, block))

@@ -163,7 +163,7 @@ pub(crate) fn late_unpin_has_no_effect() {
                 cluster.peers[0].kill();
                 cluster = start_peer(&relay).await;
             }
-            // The pin is no copy while its ticket stays.
+            // The pin is not a copy while its ticket stays.
             let peer = &cluster.peers[0];
             assert_eq!(peer.ctl(&["pin", "add", "--no-status", &cid]).0, 0);
             cluster.wait_for_status(0, &cid, "pin_error", 1).await;
@@ -246,12 +246,14 @@ pub(crate) fn late_pin_removes_no_pin() {
             }
             assert_survives(&kubo, &cid);
             cluster.restart(0).await;
+            cluster.wait_for_status(0, &cid, "pinned", 1).await;
             wait_for_only_pin(&kubo, &cid).await;
             assert!(
                 kubo.run(&["pin", "ls", "--names", "--type=recursive"])
                     .contains("photos")
             );
-            assert_eq!(cluster.peers[0].ctl(&["pin", "rm", "--wait", &cid]).0, 0);
+            let removed = cluster.peers[0].ctl(&["pin", "rm", "--wait", &cid]);
+            assert_eq!(removed.0, 0, "{removed:?}");
             kubo.run(&["repo", "gc"]);
             assert!(kubo.client().lacks_block(cid.parse().unwrap()).await);
         }

@@ -41,7 +41,7 @@ impl Transfer<'_> {
     pub(super) async fn copy(&self, list: &PinList) -> Result<Totals, CommandError> {
         let all = list.summary.pins;
         eprintln!("Copying {all} pins of Kubo.");
-        // Kubo can have a direct pin beside the recursive one.
+        // Kubo can have a direct pin in addition to the recursive one.
         let strongest = async |pin: NodePinRequest| {
             let is_covered = pin.mode == PinMode::Direct
                 && self

@@ -211,7 +211,7 @@ impl Inventory {
         self.rank_of_bytes(&cid.to_bytes())
     }
 
-    /// Adds a listed pin. Kubo can have a direct pin beside the recursive one.
+    /// Adds a listed pin. Kubo can have a direct pin in addition to the recursive one.
     pub(super) fn add_present(&mut self, rank: Rank, mode: PinMode) {
         if !self.has(&rank, mode) {
             self.present.insert(rank, mode);
