@@ -90,6 +90,13 @@ impl ServiceClient {
         Ok(ItemStream::new(response))
     }
 
+    /// Returns the body of a command in the RPC of Kubo, up to `most` bytes.
+    #[doc(hidden)]
+    pub async fn post_bytes(&self, endpoint: &str, most: usize) -> Result<Vec<u8>, ServiceError> {
+        let response = self.send(Method::POST, endpoint).await?;
+        Ok(response.read_all(most).await?)
+    }
+
     /// Returns the header `Server` of the response to a command in the RPC of Kubo, whatever its status.
     pub async fn server_name(&self, endpoint: &str) -> Result<Option<String>, ServiceError> {
         let path = format!("{}{endpoint}", self.path);

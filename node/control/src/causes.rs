@@ -71,7 +71,10 @@ impl LocalFault {
 
     pub(crate) fn step(self, peers: &str) -> String {
         match self {
-            Self::Disk => check_disks(peers),
+            Self::Disk => format!(
+                "{}; restart a Kubo that still refuses writes",
+                check_disks(peers)
+            ),
             Self::Proxy => format!(
                 "check that Kubo runs on {peers}, and that each proxy before it allows this request"
             ),

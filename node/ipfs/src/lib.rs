@@ -422,7 +422,7 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         false
     }
 
-    /// Lists all direct and recursive pins.
+    /// Lists all direct and recursive pins. Kubo can list a CID with both modes.
     async fn pins(&self) -> Result<IpfsStream<(Cid, PinMode)>, IpfsError>;
 
     /// Returns the size of the block store.

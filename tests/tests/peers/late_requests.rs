@@ -6,11 +6,11 @@ use std::{
     time::Duration,
 };
 
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 use ipfs_cluster_ipfs::{IpfsNode, NodePinRequest};
 use ipfs_cluster_protocol::{
     id::Cid,
-    kubo::{is_reserved, may_be_guard},
+    kubo::{guard_block, is_reserved, may_be_guard},
     pin::PinMode,
 };
 use ipfs_cluster_tests::{Cluster, Setup, http, random_bytes, run_test, wait_until};
@@ -260,6 +260,40 @@ pub(crate) fn late_pin_removes_no_pin() {
     });
 }
 
+/// Only its block shows that a large guard is one.
+pub(crate) fn leftover_guard_is_no_content() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, client) = (&cluster.peers[0], kubo.client());
+        let cid = http::ipfs_add(kubo.api_port(), "", &random_bytes(1000)).await;
+        let guard = guard_block(&[cid.parse().unwrap(); 8], 1).unwrap();
+        let file = peer.dir.join("guard");
+        std::fs::write(&file, guard.data).unwrap();
+        let put = ["block", "put", "--pin", "--cid-codec=dag-pb", "--mhlen=27"];
+        let put = kubo.run(&[&put[..], &[file.to_str().unwrap()]].concat());
+        assert_eq!(put, guard.cid.to_string());
+
+        let pins = client.named_pins(PinMode::Recursive).await.unwrap();
+        let pins: Vec<_> = pins
+            .map_ok(|pin| pin.cid.to_string())
+            .try_collect()
+            .await
+            .unwrap();
+        assert!(pins.contains(&cid) && !pins.contains(&put), "{pins:?}");
+        let source = format!("http://127.0.0.1:{}/api/v0", kubo.api_port());
+        let imported = peer.ctl(&["import", "--wait", &source]);
+        assert_eq!(imported.0, 0, "{imported:?}");
+        let (_, pins, _) = peer.ctl(&["pin", "ls"]);
+        assert!(pins.contains(&cid) && !pins.contains(&put), "{pins}");
+
+        // A reader may stop before the end of a list.
+        let list = client.pins().await.unwrap();
+        assert!(list.any(|pin| ready(pin.unwrap().0 == guard.cid)).await);
+        wait_for_only_pin(&kubo, &cid).await;
+    });
+}
+
 /// `pin/update` keeps a direct pin of its target.
 pub(crate) fn direct_pin_becomes_recursive() {
     run_test(async {
@@ -270,9 +304,16 @@ pub(crate) fn direct_pin_becomes_recursive() {
         let cid = http::add(cluster.peers[0].rest_port(), "no-pin=true", &data).await;
         let (client, content) = (kubo.client(), cid.parse::<Cid>().unwrap());
         for mode in [PinMode::Direct, PinMode::Recursive] {
-            let request = NodePinRequest::new(content, mode, "mine");
-            client.pin(request, Box::new(drop)).await.unwrap();
-            assert_eq!(client.pin_mode(content).await, Ok(Some(mode)));
+            // Kubo would remove the pin in order to rename it.
+            for name in ["mine", "other"] {
+                let request = NodePinRequest::new(content, mode, name);
+                client.pin(request, Box::new(drop)).await.unwrap();
+                assert_eq!(client.pin_mode(content).await, Ok(Some(mode)));
+            }
+            assert_eq!(
+                client.name_of_pin(content, mode).await.unwrap().unwrap(),
+                "mine"
+            );
         }
         assert_survives(&kubo, &cid);
         let peer = &mut cluster.peers[0];

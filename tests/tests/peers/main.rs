@@ -273,6 +273,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         late_requests::late_pin_removes_no_pin,
     ),
     (
+        "leftover_guard_in_kubo_is_no_content",
+        KUBO,
+        late_requests::leftover_guard_is_no_content,
+    ),
+    (
         "direct_pin_on_kubo_becomes_recursive",
         KUBO,
         late_requests::direct_pin_becomes_recursive,

@@ -4,7 +4,8 @@ use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::{Client, Error};
 use ipfs_cluster_protocol::{
     content::EMPTY_DIRECTORY,
-    kubo::{OWN_KEY, SPARED_PATH, is_reserved, spared_entry},
+    kubo::{OWN_KEY, SPARED_PATH, is_guard, is_reserved, may_be_guard, spared_entry},
+    limits::BLOCK_BYTES_MAX,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -91,16 +92,31 @@ pub(super) async fn list_node(
         let mut chunks = pins.try_chunks(PAGE_PINS);
         while let Some(chunk) = chunks.try_next().await.transpose() {
             let chunk = chunk.map_err(|e| service.describe(&e.1.into()))?;
-            let pins = chunk
-                .into_iter()
-                .filter(|pin| !pin.cid.parse().is_ok_and(is_reserved));
-            let entries = pins.map(|pin| pin.into_entry(mode, &origins));
-            intake.take(entries.map(|entry| (0, entry))).await;
+            let mut entries = Vec::new();
+            for pin in chunk {
+                if !is_of_request(service, &pin).await {
+                    entries.push((0, pin.into_entry(mode, &origins)));
+                }
+            }
+            intake.take(entries.into_iter()).await;
         }
     }
     list_mutable_files(service, &origins, intake).await;
     check_keys(service, target, intake).await;
     Ok(())
+}
+
+/// Returns whether a pin is a ticket or a guard of a peer. One with an unreadable block counts as content.
+async fn is_of_request(service: &Service, pin: &KuboPin) -> bool {
+    match pin.cid.parse() {
+        Ok(cid) if is_reserved(cid) => true,
+        Ok(cid) if may_be_guard(cid) => {
+            let endpoint = format!("/block/get?arg={cid}&offline=true");
+            let block = service.client().post_bytes(&endpoint, BLOCK_BYTES_MAX);
+            block.await.is_ok_and(|block| is_guard(cid, &block))
+        }
+        _ => false,
+    }
 }
 
 /// Fails for the IPFS proxy of a cluster. Its list lacks the options, and repeats pins in each mode.

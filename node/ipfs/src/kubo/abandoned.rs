@@ -1,6 +1,6 @@
 //! Waits for the end of the requests for pins that this client has given up.
 //!
-//! Until Kubo notices the closed connection, an abandoned `pin/add` can remove or add the pin of its CID. A dropped request
+//! Until Kubo notices the closed connection, an abandoned `pin/add` can add its pin, or replace one that it names without a guard. A dropped request
 //! stays open until Kubo begins to respond or the timeout of pins ends. `diag/cmds` then shows when Kubo has canceled it.
 //! A closed connection ends with a reset, so that the system does not deliver its request after an outage of the network.
 //! A proxy may still do that; see [`super::late`].
@@ -102,12 +102,12 @@ impl AbandonedPins {
 }
 
 impl RunningPin<'_> {
-    /// Sends the request. One that may remove a pin waits for the start of the response even if the caller gives up.
+    /// Sends the request. With `awaits_arrival`, a task waits for the start of the response even if the caller gives up.
     pub(super) async fn send(
         &self,
         kubo: &Kubo,
         command: Command,
-        may_remove_pin: bool,
+        awaits_arrival: bool,
     ) -> Result<RpcResponse, IpfsError> {
         let kubo = kubo.clone();
         let (command, has_arrived) = (command.with_tag(self.tag), self.has_arrived.clone());
@@ -116,7 +116,7 @@ impl RunningPin<'_> {
             has_arrived.store(is_answered(&response), Ordering::Relaxed);
             response
         };
-        match may_remove_pin {
+        match awaits_arrival {
             true => (tokio::spawn(request.in_current_span()).await)
                 .map_err(|error| IpfsError::Unreachable(error.to_string()))?,
             false => request.await,

@@ -1,6 +1,6 @@
 //! Reads everything that a Kubo node keeps, so that another node can replace it.
 
-use std::{future::ready, sync::Arc};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -77,7 +77,7 @@ struct KeyEntry {
 }
 
 impl Kubo {
-    /// Lists the pins of one mode with their names, apart from tickets and inline guards. Kubo may delay new pins until the list ends.
+    /// Lists the pins of one mode with their names, apart from tickets and guards. Kubo may delay new pins until the list ends.
     pub async fn named_pins(&self, mode: PinMode) -> Result<IpfsStream<NodePinRequest>, IpfsError> {
         let timeout = self.timeouts.request;
         let mut command = Command::new("pin/ls")
@@ -100,8 +100,15 @@ impl Kubo {
                 pins.map(move |cid| Ok(NodePinRequest::new(parse_listed(&cid)?, mode, &name)));
             Ok(Some((stream::iter(pins), lines)))
         });
-        let pins = pages.try_flatten();
-        Ok(pins.try_filter(|pin| ready(!is_reserved(pin.cid))).boxed())
+        let node = self.clone();
+        let of_content = move |pin: NodePinRequest| {
+            let node = node.clone();
+            async move {
+                let is_own = is_reserved(pin.cid) || node.is_stored_guard(pin.cid).await?;
+                Ok((!is_own).then_some(pin))
+            }
+        };
+        Ok(pages.try_flatten().try_filter_map(of_content).boxed())
     }
 
     /// Returns the strongest mode with which [`Self::named_pins`] lists a CID. Changes nothing in Kubo.

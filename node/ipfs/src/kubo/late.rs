@@ -24,7 +24,7 @@ use ipfs_cluster_protocol::{
 };
 use parking_lot::Mutex;
 use serde::Deserialize;
-use tokio::sync::OnceCell;
+use tokio::{runtime::Handle, sync::OnceCell};
 use tracing::Instrument;
 
 use self::{guards::Guards, tickets::Tickets};
@@ -81,6 +81,23 @@ impl LateRequests {
     }
 }
 
+/// Starts the removal of the listed tickets and guards, also if the reader of a list stops before its end.
+struct RunningList(Kubo);
+
+impl RunningList {
+    fn note(&self, pin: Cid) -> Result<(), IpfsError> {
+        self.0.late.note(pin)
+    }
+}
+
+impl Drop for RunningList {
+    fn drop(&mut self) {
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(self.0.clone().tidy().in_current_span());
+        }
+    }
+}
+
 impl Kubo {
     /// Removes a ticket or a guard. Returns whether Kubo had it.
     async fn remove_own_pin(&self, pin: Cid) -> Result<bool, IpfsError> {
@@ -134,20 +151,15 @@ impl Kubo {
         let open = BTreeSet::from_iter(open.iter().map(|ticket| ticket.key));
         let recursive = self.pins_of_mode(PinMode::Recursive).await?;
         // Kubo holds a read lock until a list is read, and a waiting pin blocks the next list.
-        let (node, late) = (self.clone(), self.late.clone());
+        let (node, list) = (self.clone(), RunningList(self.clone()));
         let direct = async move { node.pins_of_mode(PinMode::Direct).await };
         let pins = recursive.chain(stream::once(direct).try_flatten());
         let pins = pins.try_filter_map(move |(pin, mode)| {
             let lasts = open.is_empty() || !open.contains(&Ticket::key_of(pin));
             let listed = (lasts && !is_reserved(pin)).then_some((pin, mode));
-            ready(late.note(pin).map(|()| listed))
+            ready(list.note(pin).map(|()| listed))
         });
-        let node = self.clone();
-        let end = async move {
-            tokio::spawn(node.tidy().in_current_span());
-            stream::empty()
-        };
-        Ok(pins.chain(stream::once(end).flatten()).boxed())
+        Ok(pins.boxed())
     }
 
     /// The next list repeats a failed removal.

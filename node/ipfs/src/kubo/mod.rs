@@ -164,7 +164,7 @@ impl Kubo {
     /// Creates a client for the RPC at an address. The first request opens the connection.
     #[must_use]
     pub fn new(addr: Addr, env: &Env, timeouts: KuboTimeouts) -> Self {
-        // A request that arrives late can remove a pin; see `abandoned`.
+        // A closed connection must not deliver its request later; see `abandoned`.
         let connect = env
             .connect
             .resetting()

@@ -11,7 +11,7 @@ use super::{
     Kubo,
     rpc::{Command, RpcResponse},
 };
-use crate::{IpfsError, IpfsNode, IpfsStream, NodePinRequest, PinProgress};
+use crate::{IpfsError, IpfsNode, IpfsStream, NodePinRequest, PinProgress, integrity::BlockState};
 
 /// Maximum length of a pin name in Kubo, in bytes.
 const IPFS_PIN_NAME_BYTES_MAX: usize = 255;
@@ -132,6 +132,15 @@ impl Kubo {
             self.search_root(request.cid).await?;
             if request.mode == PinMode::Recursive && !self.late.takes_one_argument() {
                 return Box::pin(self.add_guarded_pin(request, progress)).await;
+            }
+            if request.mode == PinMode::Direct
+                && self.stored_pin_mode(request.cid).await? == Some(PinMode::Direct)
+                && matches!(
+                    self.read_stored(&request.cid).await,
+                    Ok(BlockState::Whole(_))
+                )
+            {
+                return Ok(());
             }
         }
         self.send_pin(request, None, progress).await

@@ -3,14 +3,14 @@
 //! `pin/add` removes an existing recursive pin in order to rename it, and adds it again only after a walk that a closed
 //! connection cancels. So that request only pins a guard, a new block that links to the content. `pin/update` then moves the
 //! pin with its name to the content, and fails if the content has a pin or the guard has none. It skips the links that both
-//! have, so a guard also has those of the root. Kubo replaces a direct pin without a walk.
+//! have, so a guard also has those of the root.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipfs_cluster_protocol::{
     content::{Block, RAW, links::links},
     id::Cid,
-    kubo::{guard_block, is_guard},
+    kubo::{guard_block, is_guard, may_be_guard},
     pin::PinMode,
 };
 use serde::de;
@@ -157,11 +157,15 @@ impl Kubo {
         Ok(())
     }
 
+    pub(in crate::kubo) async fn is_stored_guard(&self, pin: Cid) -> Result<bool, IpfsError> {
+        Ok(may_be_guard(pin)
+            && matches!(self.read_stored(&pin).await?, BlockState::Whole(block) if is_guard(pin, &block)))
+    }
+
     pub(super) async fn end_found_guards(&self) -> Result<(), IpfsError> {
         let found = std::mem::take(&mut self.late.guards.lock().found);
         for pin in found {
-            if matches!(self.read_stored(&pin).await?, BlockState::Whole(block) if is_guard(pin, &block))
-            {
+            if self.is_stored_guard(pin).await? {
                 self.remove_own_pin(pin).await?;
             }
         }

@@ -105,12 +105,13 @@ async fn is_taken_by_user(shared: &Shared, pin: &OwnedPin) -> Result<bool, Follo
     Ok(!pin.entry.mode.covers(mode) || name.is_some() && name != pin.kubo_name)
 }
 
-/// Ends the ownership of a pin. With `unpins`, first removes the pin from the node.
+/// Ends the ownership of a pin. With `unpins`, first removes the pin from the node. Without, keeps a pin that the node has
+/// after all, and returns `None`: a list omits the pins that an unfinished unpin may still remove.
 pub(super) async fn release(
     shared: &Shared,
     rank: Rank,
     unpins: bool,
-) -> Result<Rank, FollowError> {
+) -> Result<Option<Rank>, FollowError> {
     if let Some(pin) = owned_pin(shared, &rank).await?
         && !is_taken_by_user(shared, &pin).await?
     {
@@ -120,6 +121,8 @@ pub(super) async fn release(
                 Ok(()) | Err(IpfsError::NotPinned) => {}
                 Err(error) => return Err(node_error(error)),
             }
+        } else if (shared.ipfs.pin_mode(entry.cid).await.map_err(node_error)?).is_some() {
+            return Ok(None);
         }
         if let Some(name) = &pin.replaced_direct
             && let Node::Kubo(kubo) = &shared.node
@@ -135,7 +138,7 @@ pub(super) async fn release(
         }
     }
     shared.store.write(store::removal(&rank).into()).await?;
-    Ok(rank)
+    Ok(Some(rank))
 }
 
 impl Fetch {

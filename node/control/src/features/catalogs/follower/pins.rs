@@ -235,7 +235,8 @@ impl<'a> Pins<'a> {
         let shared = self.shared;
         let releases = stream::iter(ranks).map(|rank| release(shared, rank, unpins));
         let mut releases = releases.buffer_unordered(WORKERS);
-        while let Some(rank) = releases.try_next().await? {
+        while let Some(released) = releases.try_next().await? {
+            let Some(rank) = released else { continue };
             let owned = self.inventory.owned.remove(&rank).unwrap_or_default();
             self.used = self.used.saturating_sub(owned.bytes);
             self.inventory.present.remove(&rank);
