@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::verify::progress,
+    output::{table::printable, verify::progress},
 };
 
 /// First interval between two checks. Most single pins are verified by then.
@@ -95,9 +95,17 @@ impl CommandContext {
                 );
                 Ok(ExitReason::ProblemFound)
             }
-            // A peer that has just started cannot select by class.
+            Ok(None) => Ok(reason),
             Err(error) if found.copies().pending > 0 => Err(error.into()),
-            _ => Ok(reason),
+            // An older peer cannot select by class, nor one that has just started.
+            Err(error) => {
+                let error = error.to_string();
+                eprintln!(
+                    "not checked whether each pin has a copy: {}",
+                    printable(&error)
+                );
+                Ok(reason)
+            }
         }
     }
 
@@ -128,10 +136,15 @@ impl CommandContext {
         .boxed_local();
         while let Some(pin) = pins.try_next().await? {
             let tally = Tally::of_statuses(None, pin.peer_map.values().map(|peer| peer.status));
-            if tally.copies() == 0
-                && self.client.explain(pin.cid).await?.class != Some(ReplicaClass::Replicated)
-            {
-                return Ok(Some(pin.cid));
+            if tally.copies() > 0 {
+                continue;
+            }
+            match self.client.explain(pin.cid).await {
+                Ok(found) if found.class == Some(ReplicaClass::Replicated) => {}
+                Ok(_) => return Ok(Some(pin.cid)),
+                // It was unpinned in the meantime.
+                Err(error) if error.status() == 404 => {}
+                Err(error) => return Err(error),
             }
         }
         Ok(None)
