@@ -45,6 +45,8 @@ pub struct ClusterSetup {
     identities: BTreeMap<HostId, Identity>,
     /// Peers that form the cluster. New peers join through them.
     initial_peers: Vec<HostId>,
+    /// Peers that the operators have added, and not removed.
+    members: Mutex<Vec<HostId>>,
     /// Zones by peer. Each peer has its zone as the tag `group`.
     zones: BTreeMap<HostId, String>,
     /// Hosts of the Kubo nodes by peer.
@@ -71,12 +73,35 @@ impl ClusterSetup {
         Self {
             initial_peers: identities.keys().take(first).copied().collect(),
             identities,
+            members: Mutex::default(),
             zones: BTreeMap::new(),
             kubos: BTreeMap::new(),
             other_cluster_addresses: Vec::new(),
             peer_config,
             replication: None,
             has_login: false,
+        }
+    }
+
+    /// Sets the peers that the operators name to a starting peer once they have removed its initial peers.
+    pub(crate) fn set_members(&self, members: Vec<HostId>) {
+        *self.members.lock().unwrap_or_else(PoisonError::into_inner) = members;
+    }
+
+    /// Returns the peers through which a peer without state joins.
+    fn contacts_of(&self, peer: HostId) -> Vec<HostId> {
+        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut others = self
+            .initial_peers
+            .iter()
+            .filter(|host| **host != peer)
+            .peekable();
+        match members.is_empty()
+            || others.peek().is_none()
+            || others.any(|host| members.contains(host))
+        {
+            true => self.initial_peers.clone(),
+            false => members.clone(),
         }
     }
 
@@ -351,8 +376,7 @@ impl PeerProgram {
     }
 
     /// Returns the bootstrap addresses. In its first process run, the first peer forms the cluster
-    /// and the others join through it. Later, a peer that lost its state joins through any initial
-    /// peer.
+    /// and the others join through it. Later, a peer that lost its state joins through any of its contacts.
     fn bootstrap<A>(&self) -> Result<Vec<A>, String>
     where
         A: std::str::FromStr<Err: std::fmt::Display>,
@@ -360,9 +384,10 @@ impl PeerProgram {
         let first = &self.cluster.initial_peers;
         let one_list = self.cluster.peer_config.one_list;
         let early = !one_list && self.run_number == 1 && first.contains(&self.host);
+        let contacts = self.cluster.contacts_of(self.host);
         let via = if early { first.get(..1) } else { None };
         let others = via
-            .unwrap_or(first)
+            .unwrap_or(&contacts)
             .iter()
             .filter(|host| one_list || **host != self.host);
         let addresses = others.filter_map(|host| self.cluster.address(*host));

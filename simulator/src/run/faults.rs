@@ -530,6 +530,8 @@ impl Run {
     }
 
     pub(super) fn start(&mut self, hosts: &[HostId]) -> Result<(), Violation> {
+        self.cluster
+            .set_members(self.active_peers.iter().copied().collect());
         for host in hosts {
             if !self.is_up(*host) && !self.has_left(*host) {
                 self.damage.note_start(*host, self.sim.now());
