@@ -223,7 +223,10 @@ impl CommandContext {
                 let text = printable(&format!(
                     "\"{name}\" is the name of a folder or a site, which has versions"
                 ));
-                let hint = "use a CID from `ipfs-cluster-ctl folder history`, `site history` or `pin ls`; only `folder rm` removes versions of a folder";
+                let mut hint = "use NAME@VERSION of a folder, or a CID from `ipfs-cluster-ctl folder history`, `site history` or `pin ls`".to_owned();
+                if !self.only_reads {
+                    hint += "; only `folder rm` removes versions of a folder";
+                }
                 Err(CommandError::local("selecting the pin", text).with_hint(hint))
             }
             found => unique(name, found, "pin ls"),
