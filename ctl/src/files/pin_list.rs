@@ -25,12 +25,17 @@ pub struct Selection {
     tenant: Option<String>,
     /// Binary CIDs, and whether the list had each of them.
     cids: Option<BTreeMap<Box<[u8]>, bool>>,
+    /// Kinds of the operator's claims that the versions of selected folders keep.
+    versions: BTreeMap<Cid, &'static [&'static str]>,
 }
 
 impl Selection {
     /// Selects the pins of a tenant, or all pins.
     pub fn of_tenant(tenant: Option<String>) -> Self {
-        Self { tenant, cids: None }
+        Self {
+            tenant,
+            ..Self::default()
+        }
     }
 
     /// Limits the selection to this CID and those of other calls.
@@ -40,7 +45,16 @@ impl Selection {
             .insert(cid.to_bytes().into(), false);
     }
 
-    /// Returns whether the selection consists of single pins, which have no records.
+    /// Like [`Self::add`], for the version of a folder whose records follow. With `is_pin`, the operator keeps it as a pin, too.
+    pub fn add_version(&mut self, cid: &Cid, is_pin: bool) {
+        self.add(cid);
+        let kinds = self.versions.entry(*cid).or_insert(&["backup"]);
+        if is_pin {
+            *kinds = &["backup", "operator"];
+        }
+    }
+
+    /// Returns whether the selection consists of single pins.
     pub fn has_cids(&self) -> bool {
         self.cids.is_some()
     }
@@ -71,6 +85,16 @@ impl Selection {
         let is_repeated = std::mem::replace(cids.get_mut(&pin.cid.to_bytes()[..])?, true);
         if self.tenant.is_some() {
             return Some(exported);
+        }
+        if let Some((kinds, claims)) = self.versions.get(&pin.cid).zip(pin.claims.as_mut())
+            && pin.pin_type == PinType::Data
+        {
+            let saved = &mut claims.saved;
+            saved.retain(|it| it.owner.tenant.is_none() && kinds.contains(&it.owner.kind.as_str()));
+            claims.owners = saved.iter().map(|claim| claim.owner.clone()).collect();
+            claims.count = saved.len() as u64;
+            exported.requests.clear();
+            return (claims.count > 0).then_some(exported);
         }
         if pin.pin_type == PinType::Meta {
             (pin.pin_type, pin.mode) = (PinType::Data, PinMode::Recursive);

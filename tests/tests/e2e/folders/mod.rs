@@ -2,7 +2,12 @@
 
 mod steps;
 
-use std::{collections::BTreeSet, fs, os::unix::fs::symlink};
+use std::{
+    collections::BTreeSet,
+    fs,
+    os::unix::fs::{PermissionsExt, symlink},
+    time::{Duration, UNIX_EPOCH},
+};
 
 use ipfs_cluster_tests::{
     Follower, Peer, Setup, blocks,
@@ -615,6 +620,96 @@ fn full_peer_accepts_unchanged_save() {
                 (&saved["cid"], &saved["unchanged"]),
                 (&first["cid"], &true.into())
             );
+        }
+    });
+}
+
+#[test]
+fn one_folder_returns_from_a_backup() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "--max-size 30MB");
+        write(peer, "data/log", "0");
+        // Lists show this name for the first version.
+        operator.ctl(peer, "add -r --name old data");
+        for night in 0..3 {
+            write(peer, "data/log", night.to_string());
+            save(&operator, peer, "--keep 5 ");
+            save(&alice, peer, "");
+        }
+        operator.ctl(peer, "folder save data other");
+        operator.ctl(peer, "backup --content copy");
+        let state = |user: &User| user.ctl(peer, "folder history photos");
+        let (own, of_tenant) = (state(&operator), state(&alice));
+        for command in ["folder rm photos", "folder rm other", "pin rm old"] {
+            operator.ctl(peer, command);
+        }
+        alice.ctl(peer, "folder rm photos");
+
+        operator.ctl(peer, "restore --wait --only-name photos copy");
+        assert_eq!(state(&operator), own);
+        assert_eq!(operator.ctl(peer, "cat photos@1/log"), "0");
+        assert_eq!(
+            operator
+                .get(peer, "/folders?consistency=linearizable")
+                .await
+                .len(),
+            1
+        );
+        assert!(alice.get(peer, "/folders").await.is_empty());
+        // The folder is the only owner.
+        operator.ctl(peer, "folder rm photos");
+        let pins = operator
+            .get(peer, "/allocations?consistency=linearizable")
+            .await;
+        assert!(pins.is_empty(), "{pins:?}");
+
+        operator.ctl(
+            peer,
+            "--tenant alice restore --wait --only-name photos copy",
+        );
+        assert_eq!(state(&alice), of_tenant);
+    });
+}
+
+#[test]
+fn directories_keep_their_permissions_and_times() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let (peer, time) = (
+            &cluster.peers[0],
+            UNIX_EPOCH + Duration::from_secs(1_000_000),
+        );
+        let modes = [
+            ("/a/fixed", 0o500),
+            ("/a", 0o700),
+            ("/b", 0o770),
+            ("", 0o750),
+        ];
+        for (path, _) in modes {
+            write(peer, &format!("data{path}/file"), path);
+        }
+        let set_mode = |path: &str, mode| {
+            fs::set_permissions(peer.dir.join(path), fs::Permissions::from_mode(mode)).unwrap();
+        };
+        for (path, mode) in modes {
+            let directory = fs::File::open(peer.dir.join(format!("data{path}"))).unwrap();
+            directory.set_modified(time).unwrap();
+            set_mode(&format!("data{path}"), mode);
+        }
+        save(&operator, peer, "--preserve-mode --preserve-mtime ");
+        operator.ctl(peer, "get photos -o back");
+        for (path, mode) in modes {
+            let found = fs::metadata(peer.dir.join(format!("back{path}"))).unwrap();
+            let found = (
+                found.permissions().mode() & 0o777,
+                found.modified().unwrap(),
+            );
+            assert_eq!(found, (mode, time), "{path}");
+        }
+        for root in ["data", "back"] {
+            set_mode(&format!("{root}/a/fixed"), 0o700);
         }
     });
 }

@@ -7,11 +7,10 @@ use ipfs_cluster_ctl::client::BulkMode;
 use ipfs_cluster_ctl::files::{
     archives::walk::{Subtree, Walk},
     export::PINS,
-    pin_list::Selection,
 };
 use ipfs_cluster_protocol::{
     api::{
-        backup::RestoreOptions,
+        backup::{RecordBackup, RestoreOptions},
         pin::{Pin, PinOptions},
     },
     export::ExportedPin,
@@ -24,6 +23,7 @@ use ipfs_cluster_protocol::{
 
 use super::{
     Export,
+    only::Part,
     upload::{Presence, UPLOAD_PINS_MAX, Uploader, next_upload, presence},
 };
 use crate::{
@@ -261,10 +261,10 @@ impl CommandContext {
     pub(super) async fn import_export(
         &self,
         job: &BulkJob,
-        export: &Export,
-        mut only: Selection,
+        part: Part<'_>,
         account: &mut Account,
     ) -> Result<bool, CommandError> {
+        let (export, mut only) = (part.export, part.pins);
         check_options(&job.options)?;
         let members = self.client.peers().await?.map_ok(|peer| peer.id);
         let members = members.try_collect().await?;
@@ -324,10 +324,9 @@ impl CommandContext {
             import.account.add_gap(0, problem, next);
         }
         drop(import);
-        if !only.has_cids() {
-            // Earlier rules would reject the pins that the cluster had in spite of them.
-            self.import_records(job, export, account).await?;
-        }
+        // Earlier rules would reject the pins that the cluster had in spite of them.
+        self.import_records(job, export, part.folders, account)
+            .await?;
         Ok(true)
     }
 
@@ -335,11 +334,16 @@ impl CommandContext {
         &self,
         job: &BulkJob,
         export: &Export,
+        folders: Option<RecordBackup>,
         account: &mut Account,
     ) -> Result<(), CommandError> {
+        if folders.as_ref().is_some_and(|it| it.records.is_empty()) {
+            return Ok(());
+        }
         let mut options = RestoreOptions::default();
         options.dry_run = job.mode.dry_run;
-        let records = &mut export.backup.records.clone();
+        let is_whole = folders.is_none();
+        let records = &mut folders.unwrap_or_else(|| export.backup.records.clone());
         self.prepare_records(records)?;
         if !records.summary.is_latest {
             let problem = format!("{} was written without a quorum", export.dir.display());
@@ -353,7 +357,7 @@ impl CommandContext {
             let records = counted(result.errors.len() as u64, "record");
             let problem = format!("the cluster has rejected {records}: {error}");
             account.add_gap(0, problem, "remove the cause, and repeat the command");
-        } else if !options.dry_run {
+        } else if is_whole && !options.dry_run {
             return compare_records(&self.client, records, &pins, account).await;
         }
         report_revoked(&result.revoked_tokens, &pins, account);

@@ -173,8 +173,8 @@ impl CommandContext {
         let imported = async {
             // The rules of an export could reject other content.
             let mut goes_on = self.import_car_files(job, &cars, lists, account).await?;
-            for (export, only) in selections {
-                goes_on = goes_on && self.import_export(job, export, only, account).await?;
+            for part in selections {
+                goes_on = goes_on && self.import_export(job, part, account).await?;
             }
             Ok(goes_on)
         };

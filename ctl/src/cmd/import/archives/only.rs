@@ -1,10 +1,23 @@
 //! Flags of `import` that select pins of exports.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use ipfs_cluster_ctl::files::{export::BACKUPS, pin_list::Selection};
 use ipfs_cluster_protocol::{
-    api::selection::PinConditions, id::Cid, other_names::names_in, pin::PinType,
+    api::{
+        backup::{RecordBackup, SavedRecord},
+        pin::Pin,
+        selection::PinConditions,
+    },
+    id::Cid,
+    other_names::names_in,
+    pin::PinType,
+    records::{
+        folder::{Folder, split_key},
+        share::Share,
+        version::Version,
+    },
+    tree::is_tree,
 };
 
 use super::Export;
@@ -22,12 +35,72 @@ pub(in crate::cmd::import) struct OnlyFlags {
     /// Take only the pins with these CIDs from a backup with content
     #[arg(long, value_name = "CID,...", value_delimiter = ',', conflicts_with_all = ["only_name", "only_meta"])]
     only: Vec<String>,
-    /// Take only the pins with this name from a backup with content: NAME, 'NAME*' or '*TEXT*'
+    /// Take only the pins and folders with this name from a backup with content: NAME, 'NAME*' or '*TEXT*'
     #[arg(long, value_name = "NAME")]
     only_name: Option<String>,
     /// Take only the pins with this metadata from a backup with content; repeat the option for several keys
     #[arg(long = "only-metadata", visible_alias = "only-meta", value_name = "KEY=VALUE", value_parser = parse_pair)]
     only_meta: Vec<(String, String)>,
+}
+
+/// Selected part of an export.
+pub(super) struct Part<'a> {
+    pub(super) export: &'a Export,
+    pub(super) pins: Selection,
+    /// Records of the selected folders, or `None` for all records.
+    pub(super) folders: Option<RecordBackup>,
+}
+
+/// Returns the records of the folders that a tenant or the operator has under these names, and the roots of their versions.
+fn select_folders(
+    backup: &RecordBackup,
+    tenant: Option<&str>,
+    is_named: impl Fn(&str) -> bool,
+) -> (RecordBackup, HashSet<Cid>) {
+    let is_selected = |key: &str| {
+        !is_tree(key)
+            && split_key(key).is_some_and(|(owner, name)| owner == tenant && is_named(name))
+    };
+    let versions = backup.of_kind::<Version>().into_iter();
+    let roots: HashSet<_> = versions
+        .filter(|version| is_selected(&version.host))
+        .filter_map(|version| version.target.strip_prefix("/ipfs/")?.parse().ok())
+        .collect();
+    let is_of_folder = |record: &&SavedRecord| {
+        record
+            .decode()
+            .is_some_and(|Folder(it)| is_selected(&it.host))
+            || record
+                .decode()
+                .is_some_and(|it: Version| is_selected(&it.host))
+            || record.decode().is_some_and(|it: Share| {
+                roots.contains(&it.cid) && it.payer == tenant.unwrap_or_default()
+            })
+    };
+    let mut folders = RecordBackup::without_records(backup.summary.clone());
+    folders.records = backup
+        .records
+        .iter()
+        .filter(is_of_folder)
+        .cloned()
+        .collect();
+    (folders, roots)
+}
+
+/// Returns whether a pin matches, and whether the claim of the operator does. Lists show the name of only one claim.
+fn matches(pin: &Pin, conditions: &PinConditions) -> (bool, bool) {
+    let is_match = |name: &str, metadata: &BTreeMap<String, String>| {
+        names_in(metadata)
+            .chain([name])
+            .any(|name| conditions.matches_name(name))
+            && conditions.matches_metadata(metadata)
+    };
+    let claims = pin.claims.iter().flat_map(|claims| &claims.saved);
+    let claims = Vec::from_iter(claims.filter(|claim| is_match(&claim.name, &claim.metadata)));
+    (
+        !claims.is_empty() || is_match(&pin.name, &pin.metadata.clone().unwrap_or_default()),
+        claims.iter().any(|claim| claim.owner.kind == "operator"),
+    )
 }
 
 fn refused(cause: impl ToString) -> CommandError {
@@ -41,10 +114,15 @@ impl OnlyFlags {
         context: &CommandContext,
         exports: &'a [Export],
         has_other_sources: bool,
-    ) -> Result<Vec<(&'a Export, Selection)>, CommandError> {
+    ) -> Result<Vec<Part<'a>>, CommandError> {
         let all = || Selection::of_tenant(context.tenant.clone());
         if *self == Self::default() {
-            return Ok(exports.iter().map(|export| (export, all())).collect());
+            let whole = |export| Part {
+                export,
+                pins: all(),
+                folders: None,
+            };
+            return Ok(exports.iter().map(whole).collect());
         }
         if has_other_sources {
             let error =
@@ -60,22 +138,31 @@ impl OnlyFlags {
         let (mut missing, mut selections) = (cids.clone(), Vec::new());
         for export in exports {
             let (mut visible, mut only) = (all(), all());
+            let has_folders = self.only_name.is_some() && self.only_meta.is_empty();
+            let is_named = |name: &str| has_folders && conditions.matches_name(name);
+            let (folders, roots) =
+                select_folders(&export.backup.records, context.tenant.as_deref(), is_named);
             for line in export.backup.pins()? {
-                if let Some(pin) = visible.apply(line?).map(|line| line.pin)
+                let Some(pin) = visible.apply(line?).map(|line| line.pin) else {
+                    continue;
+                };
+                let (is_match, is_pin) = matches(&pin, &conditions);
+                if roots.contains(&pin.cid) {
+                    only.add_version(&pin.cid, is_pin);
+                } else if is_match
                     && matches!(pin.pin_type, PinType::Data | PinType::Meta)
                     && (cids.is_empty() || cids.contains(&pin.cid))
-                    && let metadata = pin.metadata.unwrap_or_default()
-                    && names_in(&metadata)
-                        .chain([pin.name.as_str()])
-                        .any(|name| conditions.matches_name(name))
-                    && conditions.matches_metadata(&metadata)
                 {
                     missing.remove(&pin.cid);
                     only.add(&pin.cid);
                 }
             }
             if only.has_cids() {
-                selections.push((export, only));
+                selections.push(Part {
+                    export,
+                    pins: only,
+                    folders: Some(folders),
+                });
             }
         }
         let hint = format!("for the pins of an earlier run, restore its directory in {BACKUPS}");
@@ -86,7 +173,7 @@ impl OnlyFlags {
             return Err(refused("no pin of the backup has these conditions").with_hint(hint));
         }
         eprintln!(
-            "note: the result covers only the selected pins; keep the backup for its other pins and its records"
+            "note: the result covers only the selected pins; keep the backup for its other pins and records"
         );
         Ok(selections)
     }
