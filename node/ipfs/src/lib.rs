@@ -351,6 +351,12 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         watch::channel(0).1
     }
 
+    /// Returns a channel that changes with each request to which the node has not responded.
+    #[doc(hidden)]
+    fn unanswered_requests(&self) -> watch::Receiver<()> {
+        watch::channel(()).1
+    }
+
     /// Returns the channel in which a further client of Kubo reports corrupt blocks.
     #[doc(hidden)]
     fn block_events(&self) -> broadcast::Sender<integrity::BlockEvent> {

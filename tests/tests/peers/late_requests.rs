@@ -223,6 +223,21 @@ pub(crate) fn copy_on_silent_node_is_not_pinned() {
     });
 }
 
+pub(crate) fn failed_request_reveals_a_dead_node() {
+    run_test(async {
+        let kubo = KuboDaemon::offline();
+        let address = format!("/ip4/127.0.0.1/tcp/{}", kubo.api_port());
+        let setup = Setup::with_peers(1).with_env("CLUSTER_MONITORPINGINTERVAL", "1h");
+        let cluster = Cluster::start(setup.with_ipfs_node(0, &address)).await;
+        let peer = &cluster.peers[0];
+        let cid = http::add(peer.rest_port(), "", &random_bytes(1000)).await;
+        drop(kubo);
+        assert_ne!(peer.ctl(&["cat", &cid]).0, 0);
+        peer.wait_for_ctl(&["overview"], "cannot reach its IPFS node")
+            .await;
+    });
+}
+
 pub(crate) fn late_pin_removes_no_pin() {
     run_test(async {
         for command in ["pin/add", "pin/update"] {

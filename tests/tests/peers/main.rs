@@ -273,6 +273,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         late_requests::late_pin_removes_no_pin,
     ),
     (
+        "failed_request_reveals_a_dead_kubo",
+        KUBO,
+        late_requests::failed_request_reveals_a_dead_node,
+    ),
+    (
         "leftover_guard_in_kubo_is_no_content",
         KUBO,
         late_requests::leftover_guard_is_no_content,

@@ -62,6 +62,8 @@ const PING_TEXT_BYTES_MAX: usize = 256;
 const CAPACITY_TIMEOUT: Duration = Duration::from_millis(200);
 /// Minimum interval between two publications.
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// Time between an unanswered request to the IPFS node and the ping that checks the node.
+const NODE_CHECK_DELAY: Duration = Duration::from_millis(500);
 /// Delay after which a connected peer has usually subscribed to the metrics.
 const NEW_PEER_DELAY: Duration = Duration::from_millis(500);
 /// Delay of a second publication, in case the subscription was late.
@@ -106,7 +108,9 @@ async fn publish(
         sleep_until(Instant::now() + PUBLISH_INTERVAL_MIN).await;
     }
     let (mut verified, mut report) = (sampler.verified.clone(), sampler.report.clone());
+    let mut unanswered = sampler.ipfs.unanswered_requests();
     loop {
+        unanswered.mark_unchanged();
         verified.mark_unchanged();
         report.mark_unchanged();
         let metrics = sampler.sample(kind).await;
@@ -125,12 +129,18 @@ async fn publish(
             ttl / 2
         };
         let interval = interval.max(PUBLISH_INTERVAL_MIN);
+        let doubt = async {
+            unanswered.changed().await.ok()?;
+            sleep_until(Instant::now() + NODE_CHECK_DELAY).await;
+            Some(())
+        };
         tokio::select! {
             biased;
             is_running = timer.wait(interval) => if !is_running { return },
             // The overview shows the end of a verification at once.
             Ok(()) = verified.changed(), if kind == MetricKind::Ping => {}
             Ok(()) = report.changed(), if kind == MetricKind::Ping => {}
+            Some(()) = doubt, if kind == MetricKind::Ping && !lacks_node => {}
         }
     }
 }

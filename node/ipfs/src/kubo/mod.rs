@@ -37,7 +37,7 @@ use ipfs_cluster_runtime::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, de};
 use tokio::{
-    sync::{OnceCell, broadcast},
+    sync::{OnceCell, broadcast, watch},
     time::Instant,
 };
 
@@ -292,6 +292,10 @@ impl IpfsNode for Kubo {
 
     async fn pins(&self) -> Result<IpfsStream<(Cid, PinMode)>, IpfsError> {
         self.lasting_pins().await
+    }
+
+    fn unanswered_requests(&self) -> watch::Receiver<()> {
+        self.rpc.unanswered.subscribe()
     }
 
     async fn check_writes(&self) -> Result<(), IpfsError> {

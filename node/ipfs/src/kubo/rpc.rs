@@ -30,7 +30,10 @@ use prometheus_client::{
     registry::Registry,
 };
 use serde::{Deserialize, de::DeserializeOwned};
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
 use tracing::{Instrument, Span};
 
 use crate::IpfsError;
@@ -116,6 +119,7 @@ impl Command {
 pub(super) struct RpcClient {
     http: HttpClient,
     durations: RequestDurations,
+    pub(super) unanswered: watch::Sender<()>,
 }
 
 /// Body of an error response.
@@ -130,6 +134,7 @@ impl RpcClient {
         Self {
             http,
             durations: RequestDurations::default(),
+            unanswered: watch::Sender::default(),
         }
     }
 
@@ -171,7 +176,7 @@ impl RpcClient {
         };
         self.durations
             .observe(command.name(), outcome, started.elapsed());
-        let response = sent.map_err(|e| self.unreachable_error(&command.path, &e))?;
+        let response = sent.map_err(|e| self.observe(self.unreachable_error(&command.path, &e)))?;
         let status = response.status();
         let response = RpcResponse {
             body: response.into_body(),
@@ -181,7 +186,14 @@ impl RpcClient {
             return Ok(response);
         }
         let body = response.bytes(JSON_BODY_BYTES_MAX, timeout).await?;
-        Err(error_status(&command.path, status, &body))
+        Err(self.observe(error_status(&command.path, status, &body)))
+    }
+
+    fn observe(&self, error: IpfsError) -> IpfsError {
+        if matches!(error, IpfsError::Unreachable(_)) {
+            self.unanswered.send_replace(());
+        }
+        error
     }
 
     /// Sends a command and decodes its response as one JSON value.

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use ipfs_cluster_protocol::{
+    api::failure::PinFailure,
     id::PinSeq,
     pin::{PinMode, PinPhase, PinSpec},
     reconcile::Desired,
@@ -493,8 +494,12 @@ impl Reconciler {
     fn set_phase(&self, seq: PinSeq, phase: PinPhase) {
         let phase = self.visible_phase(seq, phase);
         let attempts = self.tasks.get(&seq).map_or(0, |task| task.failures);
-        let info = (attempts > 0).then(|| AttemptInfo {
-            error: self.shown_attempt(seq).unwrap_or_default().error,
+        let error = || self.shown_attempt(seq).unwrap_or_default().error;
+        // A proxy may drop only the requests of pins. The check of the node then shows no cause.
+        let is_dropped =
+            || phase == PinPhase::PinQueued && PinFailure::parse(&error()).is_of_proxy();
+        let info = (attempts > 0 || is_dropped()).then(|| AttemptInfo {
+            error: error(),
             attempts,
             phase_since: wall_clock(),
         });

@@ -355,6 +355,10 @@ impl Facts {
         let most = most.filter(|holder| blocks(holder) > 0);
         let wait = "wait until the content has arrived".into();
         if fetching.is_empty() && failed.is_empty() {
+            // An unanswered request counts as no attempt.
+            if let Some(fault) = lacking.iter().find_map(|holder| holder.local_fault()) {
+                return fault;
+            }
             let ahead = lacking.iter().filter_map(|holder| holder.pins_ahead).min();
             let names = names(&lacking);
             let message = match ahead {

@@ -321,6 +321,14 @@ fn pin_that_a_full_disk_cannot_confirm_is_not_called_lost() {
 }
 
 #[test]
+fn request_that_a_proxy_drops_is_the_cause() {
+    let mut facts = facts([Waiting, Waiting]);
+    facts.holders[1].error =
+        "IPFS request failed (is it running?) (pin/update). Code 502".to_owned();
+    assert!(text(&facts).contains("each proxy"), "{}", text(&facts));
+}
+
+#[test]
 fn error_of_storage_limit_names_its_key() {
     let mut facts = facts([Waiting, Waiting]);
     let key = ipfs_cluster_ipfs::embedded::STORAGE_LIMIT_KEY;
