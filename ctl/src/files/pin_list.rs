@@ -3,13 +3,15 @@
 mod lines;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, BufWriter, Write},
 };
 
 use bytes::Bytes;
 use futures::{TryStreamExt, stream::BoxStream};
 use ipfs_cluster_protocol::{
+    api::claim::ClaimInfo,
+    claim::Owner,
     export::ExportedPin,
     id::Cid,
     pin::{PinMode, PinType},
@@ -25,8 +27,10 @@ pub struct Selection {
     tenant: Option<String>,
     /// Binary CIDs, and whether the list had each of them.
     cids: Option<BTreeMap<Box<[u8]>, bool>>,
-    /// Kinds of the operator's claims that the versions of selected folders keep.
-    versions: BTreeMap<Cid, &'static [&'static str]>,
+    /// Roots of the versions of the selected folders, whose records follow.
+    versions: BTreeSet<Cid>,
+    /// Claims that return as pins of the operator.
+    claims: BTreeMap<Cid, ClaimInfo>,
 }
 
 impl Selection {
@@ -45,13 +49,17 @@ impl Selection {
             .insert(cid.to_bytes().into(), false);
     }
 
-    /// Like [`Self::add`], for the version of a folder whose records follow. With `is_pin`, the operator keeps it as a pin, too.
-    pub fn add_version(&mut self, cid: &Cid, is_pin: bool) {
+    /// Like [`Self::add`], for the version of a folder.
+    pub fn add_version(&mut self, cid: &Cid) {
         self.add(cid);
-        let kinds = self.versions.entry(*cid).or_insert(&["backup"]);
-        if is_pin {
-            *kinds = &["backup", "operator"];
-        }
+        self.versions.insert(*cid);
+    }
+
+    /// Like [`Self::add`]. The pin gets the name and the metadata of the first such claim.
+    pub fn add_claim(&mut self, cid: &Cid, mut claim: ClaimInfo) {
+        self.add(cid);
+        claim.owner = (&Owner::Operator).into();
+        self.claims.entry(*cid).or_insert(claim);
     }
 
     /// Returns whether the selection consists of single pins.
@@ -86,15 +94,21 @@ impl Selection {
         if self.tenant.is_some() {
             return Some(exported);
         }
-        if let Some((kinds, claims)) = self.versions.get(&pin.cid).zip(pin.claims.as_mut())
+        let own = self.claims.remove(&pin.cid);
+        if let Some(claims) = &mut pin.claims
             && pin.pin_type == PinType::Data
+            && self.versions.contains(&pin.cid)
         {
             let saved = &mut claims.saved;
-            saved.retain(|it| it.owner.tenant.is_none() && kinds.contains(&it.owner.kind.as_str()));
+            saved.retain(|claim| claim.owner == (&Owner::Backup).into());
+            saved.splice(..0, own);
             claims.owners = saved.iter().map(|claim| claim.owner.clone()).collect();
             claims.count = saved.len() as u64;
             exported.requests.clear();
             return (claims.count > 0).then_some(exported);
+        }
+        if let Some(claim) = own {
+            (pin.name, pin.metadata) = (claim.name, Some(claim.metadata));
         }
         if pin.pin_type == PinType::Meta {
             (pin.pin_type, pin.mode) = (PinType::Data, PinMode::Recursive);

@@ -66,7 +66,7 @@ backup --check /mnt/copy                   Verify a backup without a cluster
 backup pins.ndjson                         Save the list of pins, without content"),
     ("restore", "\
 restore /mnt/copy                      Bring everything back
-restore --only-name photos /mnt/copy   Bring back one pin
+restore --only-name photos /mnt/copy   Bring back one pin or folder
 restore --dry-run pins.ndjson          Show what a list of pins would add"),
     ("export", "export /mnt/copy"),
     ("import", "\

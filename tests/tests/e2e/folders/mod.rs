@@ -636,9 +636,10 @@ fn one_folder_returns_from_a_backup() {
         for night in 0..3 {
             write(peer, "data/log", night.to_string());
             save(&operator, peer, "--keep 5 ");
+            operator.ctl(peer, "folder save data other");
+            write(peer, "data/log", format!("alice {night}"));
             save(&alice, peer, "");
         }
-        operator.ctl(peer, "folder save data other");
         operator.ctl(peer, "backup --content copy");
         let state = |user: &User| user.ctl(peer, "folder history photos");
         let (own, of_tenant) = (state(&operator), state(&alice));
@@ -670,6 +671,12 @@ fn one_folder_returns_from_a_backup() {
             "--tenant alice restore --wait --only-name photos copy",
         );
         assert_eq!(state(&alice), of_tenant);
+        // A selected pin outlasts the version with its content.
+        operator.ctl(peer, "restore --wait --only-name *o* copy");
+        for command in ["folder rm photos", "folder rm other"] {
+            operator.ctl(peer, command);
+        }
+        assert_eq!(operator.ctl(peer, "cat old/log"), "0");
     });
 }
 
@@ -708,6 +715,10 @@ fn directories_keep_their_permissions_and_times() {
             );
             assert_eq!(found, (mode, time), "{path}");
         }
+        operator.ctl(peer, "add -r --mode 0640 --name flat data/b");
+        operator.ctl(peer, "get flat");
+        let found = fs::metadata(peer.dir.join("flat")).unwrap();
+        assert_eq!(found.permissions().mode() & 0o777, 0o750);
         for root in ["data", "back"] {
             set_mode(&format!("{root}/a/fixed"), 0o700);
         }

@@ -11,6 +11,7 @@ use ipfs_cluster_ctl::files::{
 use ipfs_cluster_protocol::{
     api::{
         backup::{RecordBackup, RestoreOptions},
+        claim::ClaimInfo,
         pin::{Pin, PinOptions},
     },
     export::ExportedPin,
@@ -56,13 +57,21 @@ fn placement(pin: &Pin, members: &BTreeSet<PeerId>) -> Placement {
     )
 }
 
+pub(super) fn is_unfinished(claim: &ClaimInfo) -> bool {
+    matches!(claim.owner.kind.as_str(), "upload" | "deployment")
+}
+
+/// Returns whether a claim keeps content until the records of its versions or names are restored.
+pub(super) fn is_stand_in(claim: &ClaimInfo) -> bool {
+    claim.owner.kind == "backup"
+}
+
 /// Returns why a restore would not pin a line of a backup.
 fn left_out(pin: &Pin) -> Option<LeftOut> {
     let saved = pin.claims.as_ref().map_or(&[][..], |claims| &claims.saved);
-    let mut owners = saved.iter().map(|claim| claim.owner.kind.as_str());
     if has_expired(pin) {
         Some(LeftOut::Expired)
-    } else if !saved.is_empty() && owners.all(|kind| matches!(kind, "upload" | "deployment")) {
+    } else if !saved.is_empty() && saved.iter().all(is_unfinished) {
         Some(LeftOut::Unfinished)
     } else {
         None
@@ -77,9 +86,9 @@ fn families(export: &Export) -> BTreeMap<Cid, u64> {
         .collect()
 }
 
-fn has_tenants(pin: &Pin) -> bool {
+fn has_other_owners(pin: &Pin) -> bool {
     let mut saved = pin.claims.iter().flat_map(|claims| &claims.saved);
-    saved.any(|claim| claim.owner.tenant.is_some())
+    saved.any(|claim| claim.owner.tenant.is_some() || is_stand_in(claim))
 }
 
 /// Replaces the factors of a pin and of its claims with those of the command line, if it has some.
@@ -159,8 +168,8 @@ impl PinImport<'_> {
                 self.account.uploaded += self.uploader.bar.position() - before;
                 let (direct, others) = batch
                     .into_iter()
-                    .partition(|p| p.1 == Presence::Direct && !has_tenants(&p.0.pin));
-                // A restore would leave a direct pin as it is, but only a restore keeps tenants.
+                    .partition(|p| p.1 == Presence::Direct && !has_other_owners(&p.0.pin));
+                // A restore would leave a direct pin as it is, but only a restore keeps other owners.
                 if !(self.pin(others, BulkAction::Restore).await?
                     && self.pin(direct, BulkAction::Import).await?)
                 {

@@ -6,6 +6,7 @@ use ipfs_cluster_ctl::files::{export::BACKUPS, pin_list::Selection};
 use ipfs_cluster_protocol::{
     api::{
         backup::{RecordBackup, SavedRecord},
+        claim::ClaimInfo,
         pin::Pin,
         selection::PinConditions,
     },
@@ -17,10 +18,14 @@ use ipfs_cluster_protocol::{
         share::Share,
         version::Version,
     },
+    site::target_root,
     tree::is_tree,
 };
 
-use super::Export;
+use super::{
+    Export,
+    exports::{is_stand_in, is_unfinished},
+};
 use crate::{
     cmd::{
         CommandContext, parse_link,
@@ -64,7 +69,7 @@ fn select_folders(
     let versions = backup.of_kind::<Version>().into_iter();
     let roots: HashSet<_> = versions
         .filter(|version| is_selected(&version.host))
-        .filter_map(|version| version.target.strip_prefix("/ipfs/")?.parse().ok())
+        .filter_map(|version| target_root(&version.target))
         .collect();
     let is_of_folder = |record: &&SavedRecord| {
         record
@@ -87,20 +92,35 @@ fn select_folders(
     (folders, roots)
 }
 
-/// Returns whether a pin matches, and whether the claim of the operator does. Lists show the name of only one claim.
-fn matches(pin: &Pin, conditions: &PinConditions) -> (bool, bool) {
+/// Selects a pin that meets the conditions. It shows the name of only one owner, so its claims decide if it has any.
+fn select_pin(
+    pin: Pin,
+    conditions: &PinConditions,
+    tenant: Option<&str>,
+    is_version: bool,
+    only: &mut Selection,
+) {
     let is_match = |name: &str, metadata: &BTreeMap<String, String>| {
         names_in(metadata)
             .chain([name])
             .any(|name| conditions.matches_name(name))
             && conditions.matches_metadata(metadata)
     };
-    let claims = pin.claims.iter().flat_map(|claims| &claims.saved);
-    let claims = Vec::from_iter(claims.filter(|claim| is_match(&claim.name, &claim.metadata)));
-    (
-        !claims.is_empty() || is_match(&pin.name, &pin.metadata.clone().unwrap_or_default()),
-        claims.iter().any(|claim| claim.owner.kind == "operator"),
-    )
+    let claims = pin.claims.map(|claims| claims.saved).unwrap_or_default();
+    if is_version {
+        only.add_version(&pin.cid);
+    } else if claims.is_empty() && is_match(&pin.name, &pin.metadata.unwrap_or_default()) {
+        only.add(&pin.cid);
+    }
+    let is_selected = |claim: &ClaimInfo| {
+        claim.owner.tenant.as_deref() == tenant
+            && !is_unfinished(claim)
+            && !(is_version && is_stand_in(claim))
+            && is_match(&claim.name, &claim.metadata)
+    };
+    if let Some(claim) = claims.into_iter().find(is_selected) {
+        only.add_claim(&pin.cid, claim);
+    }
 }
 
 fn refused(cause: impl ToString) -> CommandError {
@@ -136,23 +156,23 @@ impl OnlyFlags {
             cids.insert(context.cid(text).await?);
         }
         let (mut missing, mut selections) = (cids.clone(), Vec::new());
+        let tenant = context.tenant.as_deref();
         for export in exports {
             let (mut visible, mut only) = (all(), all());
             let has_folders = self.only_name.is_some() && self.only_meta.is_empty();
             let is_named = |name: &str| has_folders && conditions.matches_name(name);
-            let (folders, roots) =
-                select_folders(&export.backup.records, context.tenant.as_deref(), is_named);
+            let (folders, roots) = select_folders(&export.backup.records, tenant, is_named);
             for line in export.backup.pins()? {
                 let Some(pin) = visible.apply(line?).map(|line| line.pin) else {
                     continue;
                 };
-                let (is_match, is_pin) = matches(&pin, &conditions);
-                if roots.contains(&pin.cid) {
-                    only.add_version(&pin.cid, is_pin);
-                } else if is_match
-                    && matches!(pin.pin_type, PinType::Data | PinType::Meta)
-                    && (cids.is_empty() || cids.contains(&pin.cid))
-                {
+                if !matches!(pin.pin_type, PinType::Data | PinType::Meta) {
+                    continue;
+                }
+                if cids.is_empty() {
+                    let is_version = roots.contains(&pin.cid);
+                    select_pin(pin, &conditions, tenant, is_version, &mut only);
+                } else if cids.contains(&pin.cid) {
                     missing.remove(&pin.cid);
                     only.add(&pin.cid);
                 }

@@ -93,15 +93,15 @@ async fn kubo_name(
 }
 
 /// Returns whether the user has pinned the CID, too. Kubo then replaces the mode and the name of the pin.
-async fn is_taken_by_user(shared: &Shared, pin: &OwnedPin) -> Result<bool, FollowError> {
-    if shared.owns_node() {
-        return Ok(false);
-    }
-    let cid = pin.entry.cid;
-    let Some(mode) = shared.ipfs.pin_mode(cid).await.map_err(node_error)? else {
+async fn is_taken_by_user(
+    shared: &Shared,
+    pin: &OwnedPin,
+    mode: Option<PinMode>,
+) -> Result<bool, FollowError> {
+    let Some(mode) = mode.filter(|_| !shared.owns_node()) else {
         return Ok(false);
     };
-    let name = kubo_name(shared, cid, mode).await?;
+    let name = kubo_name(shared, pin.entry.cid, mode).await?;
     Ok(!pin.entry.mode.covers(mode) || name.is_some() && name != pin.kubo_name)
 }
 
@@ -113,7 +113,12 @@ pub(super) async fn release(
     unpins: bool,
 ) -> Result<Option<Rank>, FollowError> {
     if let Some(pin) = owned_pin(shared, &rank).await?
-        && !is_taken_by_user(shared, &pin).await?
+        && let mode = shared
+            .ipfs
+            .pin_mode(pin.entry.cid)
+            .await
+            .map_err(node_error)?
+        && !is_taken_by_user(shared, &pin, mode).await?
     {
         let entry = &pin.entry;
         if unpins {
@@ -121,7 +126,7 @@ pub(super) async fn release(
                 Ok(()) | Err(IpfsError::NotPinned) => {}
                 Err(error) => return Err(node_error(error)),
             }
-        } else if (shared.ipfs.pin_mode(entry.cid).await.map_err(node_error)?).is_some() {
+        } else if mode.is_some() {
             return Ok(None);
         }
         if let Some(name) = &pin.replaced_direct
@@ -172,7 +177,7 @@ impl Fetch {
             (Some(old), _) => {
                 pin.replaced_direct.clone_from(&old.replaced_direct);
                 pin.kubo_name.clone_from(&old.kubo_name);
-                !is_pinned && is_taken_by_user(shared, old).await?
+                !is_pinned && is_taken_by_user(shared, old, before).await?
             }
             (None, Some(mode)) if self.adopts => {
                 pin.kubo_name = kubo_name(shared, cid, mode).await?;
