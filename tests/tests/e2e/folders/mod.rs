@@ -648,7 +648,7 @@ fn one_folder_returns_from_a_backup() {
         }
         alice.ctl(peer, "folder rm photos");
 
-        operator.ctl(peer, "restore --wait --only-name photos copy");
+        operator.ctl(peer, "restore --only-name photos copy");
         assert_eq!(state(&operator), own);
         assert_eq!(operator.ctl(peer, "cat photos@1/log"), "0");
         assert_eq!(
@@ -666,13 +666,10 @@ fn one_folder_returns_from_a_backup() {
             .await;
         assert!(pins.is_empty(), "{pins:?}");
 
-        operator.ctl(
-            peer,
-            "--tenant alice restore --wait --only-name photos copy",
-        );
+        operator.ctl(peer, "--tenant alice restore --only-name photos copy");
         assert_eq!(state(&alice), of_tenant);
         // A selected pin outlasts the version with its content.
-        operator.ctl(peer, "restore --wait --only-name *o* copy");
+        operator.ctl(peer, "restore --only-name *o* copy");
         for command in ["folder rm photos", "folder rm other"] {
             operator.ctl(peer, command);
         }
