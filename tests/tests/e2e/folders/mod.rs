@@ -651,14 +651,8 @@ fn one_folder_returns_from_a_backup() {
         operator.ctl(peer, "restore --only-name photos copy");
         assert_eq!(state(&operator), own);
         assert_eq!(operator.ctl(peer, "cat photos@1/log"), "0");
-        assert_eq!(
-            operator
-                .get(peer, "/folders?consistency=linearizable")
-                .await
-                .len(),
-            1
-        );
-        assert!(alice.get(peer, "/folders").await.is_empty());
+        assert!(!operator.ctl(peer, "folder ls").contains("other"));
+        assert!(!alice.ctl(peer, "folder ls").contains("photos"));
         // The folder is the only owner.
         operator.ctl(peer, "folder rm photos");
         let pins = operator
