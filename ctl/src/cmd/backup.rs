@@ -391,7 +391,8 @@ impl CommandContext {
         let files = [&args.records, &args.sites, &args.names, &args.deny];
         if args.overwrite || args.revoked_tokens || files.iter().any(|file| file.is_some()) {
             let hint = "restore the content without this flag, and then the file of the pins below its directory `backups`";
-            return failed("a flag applies only to a backup without content", hint);
+            let problem = "--overwrite, --revoked-tokens, --records, --sites, --names and --deny apply only to a backup without content";
+            return failed(problem, hint);
         }
         Box::pin(self.import(ImportArgs::of_backup(
             &args.file,

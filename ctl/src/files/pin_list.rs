@@ -55,11 +55,21 @@ impl Selection {
         self.versions.insert(*cid);
     }
 
-    /// Like [`Self::add`]. The pin gets the name and the metadata of the first such claim.
+    /// Like [`Self::add`]. The pin gets the name, the metadata and the expiry of the longest such claim.
     pub fn add_claim(&mut self, cid: &Cid, mut claim: ClaimInfo) {
         self.add(cid);
         claim.owner = (&Owner::Operator).into();
-        self.claims.entry(*cid).or_insert(claim);
+        let end = |claim: &ClaimInfo| {
+            let at = claim.expire_at.and_then(|at| at.timestamp());
+            (at.is_none(), at)
+        };
+        if self
+            .claims
+            .get(cid)
+            .is_none_or(|other| end(other) < end(&claim))
+        {
+            self.claims.insert(*cid, claim);
+        }
     }
 
     /// Returns whether the selection consists of single pins.
@@ -109,6 +119,7 @@ impl Selection {
         }
         if let Some(claim) = own {
             (pin.name, pin.metadata) = (claim.name, Some(claim.metadata));
+            pin.expire_at = claim.expire_at.unwrap_or_default();
         }
         if pin.pin_type == PinType::Meta {
             (pin.pin_type, pin.mode) = (PinType::Data, PinMode::Recursive);

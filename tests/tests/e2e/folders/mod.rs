@@ -640,10 +640,16 @@ fn one_folder_returns_from_a_backup() {
             write(peer, "data/log", format!("alice {night}"));
             save(&alice, peer, "");
         }
+        operator.ctl(peer, "add -r --name temporary --expire-in 1h data");
         operator.ctl(peer, "backup --content copy");
         let state = |user: &User| user.ctl(peer, "folder history photos");
         let (own, of_tenant) = (state(&operator), state(&alice));
-        for command in ["folder rm photos", "folder rm other", "pin rm old"] {
+        for command in [
+            "folder rm photos",
+            "folder rm other",
+            "pin rm old",
+            "pin rm temporary",
+        ] {
             operator.ctl(peer, command);
         }
         alice.ctl(peer, "folder rm photos");
@@ -659,6 +665,16 @@ fn one_folder_returns_from_a_backup() {
             .get(peer, "/allocations?consistency=linearizable")
             .await;
         assert!(pins.is_empty(), "{pins:?}");
+
+        // The version of the tenant had the same content, without an expiry.
+        operator.ctl(peer, "restore --only-name temporary copy");
+        let pins = operator
+            .get(peer, "/allocations?consistency=linearizable")
+            .await;
+        assert!(
+            pins.len() == 1 && pins[0]["expire_at"] != "0001-01-01T00:00:00Z",
+            "{pins:?}"
+        );
 
         operator.ctl(peer, "--tenant alice restore --only-name photos copy");
         assert_eq!(state(&alice), of_tenant);
@@ -682,7 +698,7 @@ fn directories_keep_their_permissions_and_times() {
         let modes = [
             ("/a/fixed", 0o500),
             ("/a", 0o700),
-            ("/b", 0o770),
+            ("/b", 0o1770),
             ("", 0o750),
         ];
         for (path, _) in modes {
@@ -701,13 +717,18 @@ fn directories_keep_their_permissions_and_times() {
         for (path, mode) in modes {
             let found = fs::metadata(peer.dir.join(format!("back{path}"))).unwrap();
             let found = (
-                found.permissions().mode() & 0o777,
+                found.permissions().mode() & 0o7777,
                 found.modified().unwrap(),
             );
             assert_eq!(found, (mode, time), "{path}");
         }
         operator.ctl(peer, "add -r --mode 0640 --name flat data/b");
         operator.ctl(peer, "get flat");
+        assert!(
+            operator
+                .ctl(peer, "add --mode 755 data/file")
+                .contains("use 0755")
+        );
         let found = fs::metadata(peer.dir.join("flat")).unwrap();
         assert_eq!(found.permissions().mode() & 0o777, 0o750);
         for root in ["data", "back"] {

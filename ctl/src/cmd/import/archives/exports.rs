@@ -290,7 +290,7 @@ impl CommandContext {
             incomplete: BTreeSet::new(),
         };
         let (mut lines, mut done) = (export.backup.pins()?.peekable(), 0);
-        let mut related = BTreeMap::<u64, Vec<_>>::new();
+        let (mut related, mut has_pins) = (BTreeMap::<u64, Vec<_>>::new(), false);
         while lines.peek().is_some() {
             let all = format_count(export.backup.records.summary.pins);
             let message = format!("{} of {all} pins", format_count(done));
@@ -311,6 +311,7 @@ impl CommandContext {
                     (None, None) => pins.push(exported),
                 }
             }
+            has_pins |= !pins.is_empty();
             if !import.import(pins).await? {
                 return Ok(false);
             }
@@ -333,6 +334,10 @@ impl CommandContext {
             import.account.add_gap(0, problem, next);
         }
         drop(import);
+        if only.has_cids() && !has_pins && related.is_empty() {
+            let next = "select other pins, because expired and unfinished ones do not return";
+            account.add_gap(0, "no selected pin has returned".to_owned(), next);
+        }
         // Earlier rules would reject the pins that the cluster had in spite of them.
         self.import_records(job, export, part.folders, account)
             .await?;

@@ -32,6 +32,7 @@ use crate::{
         selection::{name_conditions, parse_pair},
     },
     exit::CommandError,
+    output::{advice::shell_word, table::printable},
 };
 
 /// Pins to take from exports.
@@ -118,8 +119,20 @@ fn select_pin(
             && !(is_version && is_stand_in(claim))
             && is_match(&claim.name, &claim.metadata)
     };
-    if let Some(claim) = claims.into_iter().find(is_selected) {
+    for claim in claims.into_iter().filter(is_selected) {
         only.add_claim(&pin.cid, claim);
+    }
+}
+
+fn print_notes(tenant: Option<&str>) {
+    eprintln!(
+        "note: the result covers only the selected pins; keep the backup for its other pins and records"
+    );
+    if let Some(name) = tenant {
+        let name = printable(&shell_word(name));
+        eprintln!(
+            "note: a missing tenant returns suspended; end this with `ipfs-cluster-ctl tenant set {name} --active`"
+        );
     }
 }
 
@@ -190,11 +203,12 @@ impl OnlyFlags {
             return Err(refused(format!("the backup has no pin {cid}")).with_hint(hint));
         }
         if selections.is_empty() {
+            let hint = format!(
+                "select the pins of a tenant with --tenant, and a folder without a version; {hint}"
+            );
             return Err(refused("no pin of the backup has these conditions").with_hint(hint));
         }
-        eprintln!(
-            "note: the result covers only the selected pins; keep the backup for its other pins and records"
-        );
+        print_notes(tenant);
         Ok(selections)
     }
 
