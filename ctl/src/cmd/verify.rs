@@ -88,29 +88,20 @@ impl CommandContext {
         if reason != ExitReason::Success {
             return Ok(reason);
         }
-        match self.pin_without_copy(&selection).await {
-            Ok(Some(cid)) => {
-                eprintln!(
-                    "{cid} has content without a copy; see `ipfs-cluster-ctl pin explain {cid}`"
-                );
-                Ok(ExitReason::ProblemFound)
-            }
-            Ok(None) => Ok(reason),
-            Err(error) if found.copies().pending > 0 => Err(error.into()),
-            // An older peer cannot select by class, nor one that has just started.
-            Err(error) => {
-                let error = error.to_string();
-                eprintln!(
-                    "not checked whether each pin has a copy: {}",
-                    printable(&error)
-                );
-                Ok(reason)
-            }
-        }
+        let has_pending = found.copies().pending > 0;
+        let Some(cid) = self.pin_without_copy(&selection, has_pending).await? else {
+            return Ok(reason);
+        };
+        eprintln!("{cid} has content without a copy; see `ipfs-cluster-ctl pin explain {cid}`");
+        Ok(ExitReason::ProblemFound)
     }
 
     /// Returns a selected pin of which no peer has a copy, or a root whose shards lack copies.
-    async fn pin_without_copy(&self, selection: &VerifySelection) -> Result<Option<Cid>, Error> {
+    async fn pin_without_copy(
+        &self,
+        selection: &VerifySelection,
+        has_pending: bool,
+    ) -> Result<Option<Cid>, Error> {
         let select = async |class| {
             let (mut conditions, mut query) = (selection.conditions.clone(), Query::default());
             conditions.replicas = Some(class);
@@ -134,7 +125,16 @@ impl CommandContext {
                 .right_stream(),
         }
         .boxed_local();
-        while let Some(pin) = pins.try_next().await? {
+        while let Some(pin) = pins.next().await {
+            let pin = match pin {
+                // An older peer cannot select by class, nor one that has just started.
+                Err(error) if !has_pending && matches!(error.status(), 400 | 404 | 503) => {
+                    let error = printable(&error.to_string());
+                    eprintln!("not checked whether each pin has a copy: {error}");
+                    break;
+                }
+                pin => pin?,
+            };
             let tally = Tally::of_statuses(None, pin.peer_map.values().map(|peer| peer.status));
             if tally.copies() > 0 {
                 continue;

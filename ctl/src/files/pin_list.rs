@@ -21,6 +21,11 @@ use sha2::{Digest, Sha256};
 use self::lines::PinLines;
 use crate::client::Error;
 
+/// Returns whether a claim keeps content until the records of its versions or names are restored.
+pub fn is_stand_in(claim: &ClaimInfo) -> bool {
+    claim.owner.kind == "backup"
+}
+
 /// Part of a list of pins. The default is the whole list.
 #[derive(Debug, Default)]
 pub struct Selection {
@@ -55,10 +60,9 @@ impl Selection {
         self.versions.insert(*cid);
     }
 
-    /// Like [`Self::add`]. The pin gets the name, the metadata and the expiry of the longest such claim.
-    pub fn add_claim(&mut self, cid: &Cid, mut claim: ClaimInfo) {
+    /// Like [`Self::add`]. The pin gets the name, the metadata and the expiry of the claim that ends last.
+    pub fn add_claim(&mut self, cid: &Cid, claim: ClaimInfo) {
         self.add(cid);
-        claim.owner = (&Owner::Operator).into();
         let end = |claim: &ClaimInfo| {
             let at = claim.expire_at.and_then(|at| at.timestamp());
             (at.is_none(), at)
@@ -87,8 +91,8 @@ impl Selection {
         unmatched.flat_map(|(cid, _)| Cid::from_bytes(cid))
     }
 
-    /// Returns the selected part of a line. A single pin loses all owners but the selected tenant,
-    /// and its sharded content becomes one pin.
+    /// Returns the selected part of a line. A single pin loses all owners but the selected tenant and the stand-in of
+    /// a selected version. Its sharded content becomes one pin.
     pub fn apply(&mut self, mut exported: ExportedPin) -> Option<ExportedPin> {
         if let Some(tenant) = &self.tenant {
             exported = exported.of_tenant(tenant)?;
@@ -101,16 +105,26 @@ impl Selection {
             return None;
         }
         let is_repeated = std::mem::replace(cids.get_mut(&pin.cid.to_bytes()[..])?, true);
-        if self.tenant.is_some() {
-            return Some(exported);
+        let is_version = self.versions.contains(&pin.cid);
+        if let Some(tenant) = &self.tenant {
+            if !(is_version || self.claims.get(&pin.cid).is_none_or(is_stand_in)) {
+                pin.claims
+                    .as_mut()?
+                    .saved
+                    .retain(|claim| !is_stand_in(claim));
+            }
+            return exported.of_tenant(tenant);
         }
-        let own = self.claims.remove(&pin.cid);
+        let mut own = self.claims.remove(&pin.cid);
+        if let Some(claim) = &mut own {
+            claim.owner = (&Owner::Operator).into();
+        }
         if let Some(claims) = &mut pin.claims
             && pin.pin_type == PinType::Data
-            && self.versions.contains(&pin.cid)
+            && is_version
         {
             let saved = &mut claims.saved;
-            saved.retain(|claim| claim.owner == (&Owner::Backup).into());
+            saved.retain(|claim| is_stand_in(claim) && claim.owner.tenant.is_none());
             saved.splice(..0, own);
             claims.owners = saved.iter().map(|claim| claim.owner.clone()).collect();
             claims.count = saved.len() as u64;
@@ -120,6 +134,8 @@ impl Selection {
         if let Some(claim) = own {
             (pin.name, pin.metadata) = (claim.name, Some(claim.metadata));
             pin.expire_at = claim.expire_at.unwrap_or_default();
+            // Requests would end with the pin.
+            exported.requests.retain(|_| claim.expire_at.is_none());
         }
         if pin.pin_type == PinType::Meta {
             (pin.pin_type, pin.mode) = (PinType::Data, PinMode::Recursive);

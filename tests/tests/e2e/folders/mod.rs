@@ -688,6 +688,41 @@ fn one_folder_returns_from_a_backup() {
 }
 
 #[test]
+fn selection_of_a_backup_separates_the_owners_of_one_root() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "--max-size 30MB");
+        write(peer, "data/log", "0");
+        let saved = save(&operator, peer, "");
+        let cid = saved["cid"].as_str().unwrap();
+        operator.ctl(peer, &format!("site set photos.test {cid}"));
+        save(&alice, peer, "");
+        alice.ctl(peer, &format!("pin add --name own {cid}"));
+        operator.ctl(peer, "backup --content copy");
+        for (user, command) in [
+            (&operator, "site rm photos.test"),
+            (&operator, "folder rm photos"),
+            (&alice, "folder rm photos"),
+            (&alice, "pin rm own"),
+        ] {
+            user.ctl(peer, command);
+        }
+        let pins = async |user: &User| {
+            user.get(peer, "/allocations?consistency=linearizable")
+                .await
+        };
+
+        operator.ctl(peer, "--tenant alice restore --only-name own copy");
+        alice.ctl(peer, "pin rm own");
+        assert_eq!(pins(&alice).await, [] as [Value; 0]);
+        operator.ctl(peer, "restore --only-name photos* copy");
+        operator.ctl(peer, "folder rm photos");
+        assert_eq!(operator.ctl(peer, "cat photos.test/log"), "0");
+    });
+}
+
+#[test]
 fn directories_keep_their_permissions_and_times() {
     run_test(async {
         let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;

@@ -7,6 +7,7 @@ use ipfs_cluster_ctl::client::BulkMode;
 use ipfs_cluster_ctl::files::{
     archives::walk::{Subtree, Walk},
     export::PINS,
+    pin_list::is_stand_in,
 };
 use ipfs_cluster_protocol::{
     api::{
@@ -59,11 +60,6 @@ fn placement(pin: &Pin, members: &BTreeSet<PeerId>) -> Placement {
 
 pub(super) fn is_unfinished(claim: &ClaimInfo) -> bool {
     matches!(claim.owner.kind.as_str(), "upload" | "deployment")
-}
-
-/// Returns whether a claim keeps content until the records of its versions or names are restored.
-pub(super) fn is_stand_in(claim: &ClaimInfo) -> bool {
-    claim.owner.kind == "backup"
 }
 
 /// Returns why a restore would not pin a line of a backup.
@@ -290,7 +286,7 @@ impl CommandContext {
             incomplete: BTreeSet::new(),
         };
         let (mut lines, mut done) = (export.backup.pins()?.peekable(), 0);
-        let (mut related, mut has_pins) = (BTreeMap::<u64, Vec<_>>::new(), false);
+        let mut related = BTreeMap::<u64, Vec<_>>::new();
         while lines.peek().is_some() {
             let all = format_count(export.backup.records.summary.pins);
             let message = format!("{} of {all} pins", format_count(done));
@@ -311,7 +307,6 @@ impl CommandContext {
                     (None, None) => pins.push(exported),
                 }
             }
-            has_pins |= !pins.is_empty();
             if !import.import(pins).await? {
                 return Ok(false);
             }
@@ -334,10 +329,6 @@ impl CommandContext {
             import.account.add_gap(0, problem, next);
         }
         drop(import);
-        if only.has_cids() && !has_pins && related.is_empty() {
-            let next = "select other pins, because expired and unfinished ones do not return";
-            account.add_gap(0, "no selected pin has returned".to_owned(), next);
-        }
         // Earlier rules would reject the pins that the cluster had in spite of them.
         self.import_records(job, export, part.folders, account)
             .await?;

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use ipfs_cluster_ctl::files::{export::BACKUPS, pin_list::Selection};
+use ipfs_cluster_ctl::files::{
+    export::BACKUPS,
+    pin_list::{Selection, is_stand_in},
+};
 use ipfs_cluster_protocol::{
     api::{
         backup::{RecordBackup, SavedRecord},
@@ -14,7 +17,7 @@ use ipfs_cluster_protocol::{
     other_names::names_in,
     pin::PinType,
     records::{
-        folder::{Folder, split_key},
+        folder::{Folder, label, split_key},
         share::Share,
         version::Version,
     },
@@ -22,10 +25,7 @@ use ipfs_cluster_protocol::{
     tree::is_tree,
 };
 
-use super::{
-    Export,
-    exports::{is_stand_in, is_unfinished},
-};
+use super::{Export, exports::is_unfinished};
 use crate::{
     cmd::{
         CommandContext, parse_link,
@@ -57,21 +57,35 @@ pub(super) struct Part<'a> {
     pub(super) folders: Option<RecordBackup>,
 }
 
-/// Returns the records of the folders that a tenant or the operator has under these names, and the roots of their versions.
+/// Versions with a selected name that have one root.
+#[derive(Clone, Default)]
+struct Root {
+    is_of_folder: bool,
+    /// Name of a site or a tree. Its records do not return, so the root becomes a pin.
+    other_name: Option<String>,
+}
+
+/// Returns the records of the folders that a tenant or the operator has under these names, and the roots of all such versions.
 fn select_folders(
     backup: &RecordBackup,
     tenant: Option<&str>,
     is_named: impl Fn(&str) -> bool,
-) -> (RecordBackup, HashSet<Cid>) {
+) -> (RecordBackup, BTreeMap<Cid, Root>) {
     let is_selected = |key: &str| {
         !is_tree(key)
             && split_key(key).is_some_and(|(owner, name)| owner == tenant && is_named(name))
     };
-    let versions = backup.of_kind::<Version>().into_iter();
-    let roots: HashSet<_> = versions
-        .filter(|version| is_selected(&version.host))
-        .filter_map(|version| target_root(&version.target))
-        .collect();
+    let mut roots = BTreeMap::<Cid, Root>::new();
+    for version in backup.of_kind::<Version>() {
+        let (Some(cid), name) = (target_root(&version.target), label(&version.host)) else {
+            continue;
+        };
+        if is_selected(&version.host) {
+            roots.entry(cid).or_default().is_of_folder = true;
+        } else if version.tenant.as_deref() == tenant && is_named(name) {
+            roots.entry(cid).or_default().other_name = Some(name.to_owned());
+        }
+    }
     let is_of_folder = |record: &&SavedRecord| {
         record
             .decode()
@@ -80,7 +94,8 @@ fn select_folders(
                 .decode()
                 .is_some_and(|it: Version| is_selected(&it.host))
             || record.decode().is_some_and(|it: Share| {
-                roots.contains(&it.cid) && it.payer == tenant.unwrap_or_default()
+                roots.get(&it.cid).is_some_and(|root| root.is_of_folder)
+                    && it.payer == tenant.unwrap_or_default()
             })
     };
     let mut folders = RecordBackup::without_records(backup.summary.clone());
@@ -98,7 +113,7 @@ fn select_pin(
     pin: Pin,
     conditions: &PinConditions,
     tenant: Option<&str>,
-    is_version: bool,
+    root: Root,
     only: &mut Selection,
 ) {
     let is_match = |name: &str, metadata: &BTreeMap<String, String>| {
@@ -107,8 +122,13 @@ fn select_pin(
             .any(|name| conditions.matches_name(name))
             && conditions.matches_metadata(metadata)
     };
-    let claims = pin.claims.map(|claims| claims.saved).unwrap_or_default();
-    if is_version {
+    let mut claims = pin.claims.map(|claims| claims.saved).unwrap_or_default();
+    // One stand-in keeps all versions with this root, under the name of the first one.
+    if let Some(name) = &root.other_name {
+        let stand_ins = claims.iter_mut().filter(|claim| is_stand_in(claim));
+        stand_ins.for_each(|claim| claim.name.clone_from(name));
+    }
+    if root.is_of_folder {
         only.add_version(&pin.cid);
     } else if claims.is_empty() && is_match(&pin.name, &pin.metadata.unwrap_or_default()) {
         only.add(&pin.cid);
@@ -116,7 +136,7 @@ fn select_pin(
     let is_selected = |claim: &ClaimInfo| {
         claim.owner.tenant.as_deref() == tenant
             && !is_unfinished(claim)
-            && !(is_version && is_stand_in(claim))
+            && !(is_stand_in(claim) && root.is_of_folder && root.other_name.is_none())
             && is_match(&claim.name, &claim.metadata)
     };
     for claim in claims.into_iter().filter(is_selected) {
@@ -183,8 +203,8 @@ impl OnlyFlags {
                     continue;
                 }
                 if cids.is_empty() {
-                    let is_version = roots.contains(&pin.cid);
-                    select_pin(pin, &conditions, tenant, is_version, &mut only);
+                    let root = roots.get(&pin.cid).cloned().unwrap_or_default();
+                    select_pin(pin, &conditions, tenant, root, &mut only);
                 } else if cids.contains(&pin.cid) {
                     missing.remove(&pin.cid);
                     only.add(&pin.cid);
