@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{Stream, TryStreamExt};
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{
         overview::ReplicaClass,
         query::Query,
+        status::GlobalPinInfo,
         tally::Tally,
         verify::{PeerVerification, Verification, VerifySelection, VerifyState},
     },
@@ -23,7 +24,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{table::printable, verify::progress},
+    output::verify::progress,
 };
 
 /// First interval between two checks. Most single pins are verified by then.
@@ -88,8 +89,7 @@ impl CommandContext {
         if reason != ExitReason::Success {
             return Ok(reason);
         }
-        let has_pending = found.copies().pending > 0;
-        let Some(cid) = self.pin_without_copy(&selection, has_pending).await? else {
+        let Some(cid) = self.pin_without_copy(&selection).await? else {
             return Ok(reason);
         };
         eprintln!("{cid} has content without a copy; see `ipfs-cluster-ctl pin explain {cid}`");
@@ -97,44 +97,39 @@ impl CommandContext {
     }
 
     /// Returns a selected pin of which no peer has a copy, or a root whose shards lack copies.
-    async fn pin_without_copy(
-        &self,
-        selection: &VerifySelection,
-        has_pending: bool,
-    ) -> Result<Option<Cid>, Error> {
-        let select = async |class| {
+    async fn pin_without_copy(&self, selection: &VerifySelection) -> Result<Option<Cid>, Error> {
+        let select = async |replicas| {
             let (mut conditions, mut query) = (selection.conditions.clone(), Query::default());
-            conditions.replicas = Some(class);
+            conditions.replicas = replicas;
             conditions.add_to(&mut query);
             Ok::<_, Error>(self.client.select_statuses(&query).await?.pins)
         };
-        let mut pins = match selection.cids.as_slice() {
-            [] => {
-                let classes = [ReplicaClass::Unavailable, ReplicaClass::Pending].into_iter();
-                let wanted = selection.conditions.replicas;
-                let classes = classes.filter(move |class| wanted.is_none_or(|it| it == *class));
-                stream::iter(classes)
-                    .then(select)
-                    .try_flatten()
-                    .left_stream()
-            }
-            cids => self
-                .client
-                .status_of_cids(cids, false)
-                .await?
-                .right_stream(),
+        if !selection.cids.is_empty() {
+            let pins = self.client.status_of_cids(&selection.cids, false).await?;
+            return self.first_without_copy(pins).await;
         }
-        .boxed_local();
-        while let Some(pin) = pins.next().await {
-            let pin = match pin {
-                // An older peer cannot select by class, nor one that has just started.
-                Err(error) if !has_pending && matches!(error.status(), 400 | 404 | 503) => {
-                    let error = printable(&error.to_string());
-                    eprintln!("not checked whether each pin has a copy: {error}");
-                    break;
-                }
-                pin => pin?,
+        let wanted = selection.conditions.replicas;
+        for class in [ReplicaClass::Unavailable, ReplicaClass::Pending] {
+            if wanted.is_some_and(|wanted| wanted != class) {
+                continue;
+            }
+            let Ok(pins) = select(Some(class)).await else {
+                // A peer that has just started cannot select by class.
+                return self.first_without_copy(select(wanted).await?).await;
             };
+            if let Some(cid) = self.first_without_copy(pins).await? {
+                return Ok(Some(cid));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn first_without_copy(
+        &self,
+        pins: impl Stream<Item = Result<GlobalPinInfo, Error>>,
+    ) -> Result<Option<Cid>, Error> {
+        let mut pins = Box::pin(pins);
+        while let Some(pin) = pins.try_next().await? {
             let tally = Tally::of_statuses(None, pin.peer_map.values().map(|peer| peer.status));
             if tally.copies() > 0 {
                 continue;

@@ -10,11 +10,12 @@ use std::{
 use bytes::Bytes;
 use futures::{TryStreamExt, stream::BoxStream};
 use ipfs_cluster_protocol::{
-    api::claim::ClaimInfo,
+    api::{claim::ClaimInfo, pin::Pin},
     claim::Owner,
     export::ExportedPin,
-    id::Cid,
+    id::{Cid, MemberNo},
     pin::{PinMode, PinType},
+    request::PinRequestId,
 };
 use sha2::{Digest, Sha256};
 
@@ -26,6 +27,18 @@ pub fn is_stand_in(claim: &ClaimInfo) -> bool {
     claim.owner.kind == "backup"
 }
 
+/// Returns the claim of the operator that keeps a pin as long as all of these claims, with its mode and its copies.
+fn as_one_claim(claims: Vec<ClaimInfo>, pin: &Pin) -> Option<ClaimInfo> {
+    let mut claim = claims.into_iter().rev().max_by_key(|claim| {
+        let end = claim.expire_at.and_then(|at| at.timestamp());
+        (end.is_none(), end)
+    })?;
+    (claim.owner, claim.mode) = ((&Owner::Operator).into(), pin.mode);
+    claim.replication_factor_min = pin.replication_factor_min;
+    claim.replication_factor_max = pin.replication_factor_max;
+    Some(claim)
+}
+
 /// Part of a list of pins. The default is the whole list.
 #[derive(Debug, Default)]
 pub struct Selection {
@@ -34,8 +47,8 @@ pub struct Selection {
     cids: Option<BTreeMap<Box<[u8]>, bool>>,
     /// Roots of the versions of the selected folders, whose records follow.
     versions: BTreeSet<Cid>,
-    /// Claims that return as pins of the operator.
-    claims: BTreeMap<Cid, ClaimInfo>,
+    /// Selected claims that no line has taken yet.
+    claims: BTreeMap<Cid, Vec<ClaimInfo>>,
 }
 
 impl Selection {
@@ -60,20 +73,10 @@ impl Selection {
         self.versions.insert(*cid);
     }
 
-    /// Like [`Self::add`]. The pin gets the name, the metadata and the expiry of the claim that ends last.
+    /// Like [`Self::add`], for one claim. Those of the operator become one pin, with the name and the expiry of the one that ends last.
     pub fn add_claim(&mut self, cid: &Cid, claim: ClaimInfo) {
         self.add(cid);
-        let end = |claim: &ClaimInfo| {
-            let at = claim.expire_at.and_then(|at| at.timestamp());
-            (at.is_none(), at)
-        };
-        if self
-            .claims
-            .get(cid)
-            .is_none_or(|other| end(other) < end(&claim))
-        {
-            self.claims.insert(*cid, claim);
-        }
+        self.claims.entry(*cid).or_default().push(claim);
     }
 
     /// Returns whether the selection consists of single pins.
@@ -106,19 +109,24 @@ impl Selection {
         }
         let is_repeated = std::mem::replace(cids.get_mut(&pin.cid.to_bytes()[..])?, true);
         let is_version = self.versions.contains(&pin.cid);
+        let selected = self.claims.get_mut(&pin.cid).map(std::mem::take);
         if let Some(tenant) = &self.tenant {
-            if !(is_version || self.claims.get(&pin.cid).is_none_or(is_stand_in)) {
-                pin.claims
-                    .as_mut()?
-                    .saved
-                    .retain(|claim| !is_stand_in(claim));
+            if is_version || selected.is_some() {
+                let saved = &mut pin.claims.as_mut()?.saved;
+                saved.retain(|claim| is_version && is_stand_in(claim));
+                for mut claim in selected.into_iter().flatten() {
+                    // The version ends each stand-in. Peers replace an ID that is taken.
+                    if is_version && is_stand_in(&claim) {
+                        let since = claim.since.timestamp().unwrap_or_default();
+                        let id = PinRequestId::new(since, MemberNo(0));
+                        claim.owner = (&Owner::Tenant(tenant.clone(), id)).into();
+                    }
+                    saved.push(claim);
+                }
             }
             return exported.of_tenant(tenant);
         }
-        let mut own = self.claims.remove(&pin.cid);
-        if let Some(claim) = &mut own {
-            claim.owner = (&Owner::Operator).into();
-        }
+        let own = as_one_claim(selected.unwrap_or_default(), pin);
         if let Some(claims) = &mut pin.claims
             && pin.pin_type == PinType::Data
             && is_version
@@ -135,7 +143,9 @@ impl Selection {
             (pin.name, pin.metadata) = (claim.name, Some(claim.metadata));
             pin.expire_at = claim.expire_at.unwrap_or_default();
             // Requests would end with the pin.
-            exported.requests.retain(|_| claim.expire_at.is_none());
+            if claim.expire_at.is_some() {
+                exported.requests.clear();
+            }
         }
         if pin.pin_type == PinType::Meta {
             (pin.pin_type, pin.mode) = (PinType::Data, PinMode::Recursive);

@@ -444,6 +444,37 @@ fn import_takes_only_selected_pins() {
 }
 
 #[test]
+fn expired_pin_returns_only_by_its_cid() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let dir = temp.path().display();
+        add(peer, "name=a-lasting", b"lasting").await;
+        let cid = wait_until(
+            "a backup with both pins",
+            Duration::from_secs(120),
+            || async {
+                let cid = add(peer, "name=a-short&expire-in=4s", b"short").await;
+                peer.ctl(&["backup", "--content", &dir.to_string()]);
+                (pins(peer).await.len() == 2)
+                    .then_some(cid)
+                    .ok_or("expired")
+            },
+        )
+        .await;
+        wait_until("the expiry", Duration::from_secs(60), || async {
+            (pins(peer).await.len() == 1).then_some(()).ok_or("pinned")
+        })
+        .await;
+        let text = expect(peer, 4, &format!("restore --only-name a-* {dir}"));
+        assert!(text.contains("--only CID"), "{text}");
+        assert_eq!(pins(peer).await.len(), 1);
+        expect(peer, 0, &format!("restore --only {cid} {dir}"));
+        assert_eq!(expect(peer, 0, "cat a-short"), "short");
+    });
+}
+
+#[test]
 fn backup_of_another_cluster_keeps_earlier_one() {
     run_test(async {
         let old = Cluster::start(Setup::with_peers(1)).await;

@@ -641,6 +641,11 @@ fn one_folder_returns_from_a_backup() {
             save(&alice, peer, "");
         }
         operator.ctl(peer, "add -r --name temporary --expire-in 1h data");
+        assert!(
+            operator
+                .ctl(peer, "pin explain temporary")
+                .contains(", or wait until")
+        );
         operator.ctl(peer, "backup --content copy");
         let state = |user: &User| user.ctl(peer, "folder history photos");
         let (own, of_tenant) = (state(&operator), state(&alice));
@@ -699,11 +704,14 @@ fn selection_of_a_backup_separates_the_owners_of_one_root() {
         operator.ctl(peer, &format!("site set photos.test {cid}"));
         save(&alice, peer, "");
         alice.ctl(peer, &format!("pin add --name own {cid}"));
+        operator.ctl(peer, "tenant set alice --domain photos.alice.test");
+        alice.ctl(peer, &format!("site set photos.alice.test {cid}"));
         operator.ctl(peer, "backup --content copy");
         for (user, command) in [
             (&operator, "site rm photos.test"),
             (&operator, "folder rm photos"),
             (&alice, "folder rm photos"),
+            (&alice, "site rm photos.alice.test"),
             (&alice, "pin rm own"),
         ] {
             user.ctl(peer, command);
@@ -719,6 +727,11 @@ fn selection_of_a_backup_separates_the_owners_of_one_root() {
         operator.ctl(peer, "restore --only-name photos* copy");
         operator.ctl(peer, "folder rm photos");
         assert_eq!(operator.ctl(peer, "cat photos.test/log"), "0");
+        for _ in 0..2 {
+            operator.ctl(peer, "--tenant alice restore --only-name photos* copy");
+        }
+        alice.ctl(peer, "folder rm photos");
+        assert_eq!(alice.ctl(peer, "cat photos.alice.test/log"), "0");
     });
 }
 

@@ -14,6 +14,7 @@ use ipfs_cluster_protocol::{
         backup::{RecordBackup, RestoreOptions},
         claim::ClaimInfo,
         pin::{Pin, PinOptions},
+        time::Time,
     },
     export::ExportedPin,
     id::{Cid, PeerId},
@@ -100,6 +101,17 @@ fn override_factors(pin: &mut Pin, options: &PinOptions) {
     (pin.replication_factor_min, pin.replication_factor_max) = factors;
     for claim in pin.claims.iter_mut().flat_map(|claims| &mut claims.saved) {
         (claim.replication_factor_min, claim.replication_factor_max) = factors;
+    }
+}
+
+fn remove_expiry(pin: &mut Pin) {
+    eprintln!(
+        "note: {} has expired, and returns without an expiry",
+        pin.cid
+    );
+    pin.expire_at = Time::default();
+    for claim in pin.claims.iter_mut().flat_map(|claims| &mut claims.saved) {
+        claim.expire_at = None;
     }
 }
 
@@ -298,6 +310,12 @@ impl CommandContext {
                     continue;
                 };
                 override_factors(&mut exported.pin, &job.options);
+                if part.takes_expired && has_expired(&exported.pin) {
+                    import
+                        .uploader
+                        .bar
+                        .suspend(|| remove_expiry(&mut exported.pin));
+                }
                 match (
                     left_out(&exported.pin),
                     import.families.get(&exported.pin.cid),

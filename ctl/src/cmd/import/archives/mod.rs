@@ -176,13 +176,9 @@ impl CommandContext {
             for part in selections {
                 goes_on = goes_on && self.import_export(job, part, account).await?;
             }
-            if goes_on && account.is_selection && account.sent.lines == 0 {
-                let problem = "each selected pin is expired or unfinished".to_owned();
-                account.add_gap(
-                    0,
-                    problem,
-                    "if another owner has kept its content, select that with --only CID",
-                );
+            if account.is_selection && !account.left_out.is_empty() {
+                let problem = "selected pins are expired or unfinished".to_owned();
+                account.add_gap(0, problem, "to get one back nevertheless, select it with --only CID; pins.ndjson of the run has the CIDs");
             }
             Ok(goes_on)
         };

@@ -55,6 +55,8 @@ pub(super) struct Part<'a> {
     pub(super) pins: Selection,
     /// Records of the selected folders, or `None` for all records.
     pub(super) folders: Option<RecordBackup>,
+    /// Whether the user has named each CID, and so wants an expired pin, too.
+    pub(super) takes_expired: bool,
 }
 
 /// Versions with a selected name that have one root.
@@ -174,6 +176,7 @@ impl OnlyFlags {
                 export,
                 pins: all(),
                 folders: None,
+                takes_expired: false,
             };
             return Ok(exports.iter().map(whole).collect());
         }
@@ -215,6 +218,7 @@ impl OnlyFlags {
                     export,
                     pins: only,
                     folders: Some(folders),
+                    takes_expired: !cids.is_empty(),
                 });
             }
         }

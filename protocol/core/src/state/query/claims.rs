@@ -113,10 +113,14 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
     let expiry = expiry
         .map(|at| format!("wait until {at}"))
         .unwrap_or_default();
+    let unpin_or_expiry = || match expiry.is_empty() {
+        true => unpin.clone(),
+        false => format!("{unpin}, or {expiry}"),
+    };
     Ok(match &claim.owner {
         Owner::Operator => (
             format!("a pin of the operator{}", named(&claim.spec)),
-            unpin,
+            unpin_or_expiry(),
         ),
         Owner::List(name, _) => (
             match claim.spec.name.is_empty() {
@@ -127,7 +131,7 @@ fn role_and_ending(read: &dyn StateRead, claim: &Claim) -> Result<(String, Strin
         ),
         Owner::Tenant(tenant, _) => (
             format!("a pin of tenant {tenant}{}", named(&claim.spec)),
-            unpin,
+            unpin_or_expiry(),
         ),
         Owner::TenantUpdate(tenant, to) => (
             format!("the predecessor of {to} for tenant {tenant}"),
