@@ -96,7 +96,7 @@ impl CommandContext {
         Ok(ExitReason::ProblemFound)
     }
 
-    /// Returns a selected pin of which no peer has a copy, or a root whose shards lack copies.
+    /// Returns a selected pin of which no peer has a copy, or a root with such a shard.
     async fn pin_without_copy(&self, selection: &VerifySelection) -> Result<Option<Cid>, Error> {
         let select = async |replicas| {
             let (mut conditions, mut query) = (selection.conditions.clone(), Query::default());
@@ -113,9 +113,12 @@ impl CommandContext {
             if wanted.is_some_and(|wanted| wanted != class) {
                 continue;
             }
-            let Ok(pins) = select(Some(class)).await else {
+            let pins = match select(Some(class)).await {
                 // A peer that has just started cannot select by class.
-                return self.first_without_copy(select(wanted).await?).await;
+                Err(_) if wanted.is_none() => {
+                    return self.first_without_copy(select(None).await?).await;
+                }
+                pins => pins?,
             };
             if let Some(cid) = self.first_without_copy(pins).await? {
                 return Ok(Some(cid));
@@ -135,7 +138,11 @@ impl CommandContext {
                 continue;
             }
             match self.client.explain(pin.cid).await {
-                Ok(found) if found.class == Some(ReplicaClass::Replicated) => {}
+                Ok(found)
+                    if matches!(
+                        found.class,
+                        Some(ReplicaClass::Replicated | ReplicaClass::UnderReplicated)
+                    ) => {}
                 Ok(_) => return Ok(Some(pin.cid)),
                 // It was unpinned in the meantime.
                 Err(error) if error.status() == 404 => {}

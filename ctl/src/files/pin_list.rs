@@ -16,6 +16,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, MemberNo},
     pin::{PinMode, PinType},
     request::PinRequestId,
+    tree::TREE_NAME,
 };
 use sha2::{Digest, Sha256};
 
@@ -115,8 +116,9 @@ impl Selection {
                 let saved = &mut pin.claims.as_mut()?.saved;
                 saved.retain(|claim| is_version && is_stand_in(claim));
                 for mut claim in selected.into_iter().flatten() {
-                    // The version ends each stand-in. Peers replace an ID that is taken.
-                    if is_version && is_stand_in(&claim) {
+                    // Any restored version would end a stand-in. Only a stand-in keeps the root of a tree unpublished.
+                    if is_stand_in(&claim) && (is_version || claim.name != TREE_NAME) {
+                        // Peers replace an ID that is taken.
                         let since = claim.since.timestamp().unwrap_or_default();
                         let id = PinRequestId::new(since, MemberNo(0));
                         claim.owner = (&Owner::Tenant(tenant.clone(), id)).into();

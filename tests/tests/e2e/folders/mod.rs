@@ -708,10 +708,10 @@ fn selection_of_a_backup_separates_the_owners_of_one_root() {
         alice.ctl(peer, &format!("site set photos.alice.test {cid}"));
         operator.ctl(peer, "backup --content copy");
         for (user, command) in [
-            (&operator, "site rm photos.test"),
+            (&operator, "site rm --unpin photos.test"),
             (&operator, "folder rm photos"),
             (&alice, "folder rm photos"),
-            (&alice, "site rm photos.alice.test"),
+            (&alice, "site rm --unpin photos.alice.test"),
             (&alice, "pin rm own"),
         ] {
             user.ctl(peer, command);
@@ -723,15 +723,25 @@ fn selection_of_a_backup_separates_the_owners_of_one_root() {
 
         operator.ctl(peer, "--tenant alice restore --only-name own copy");
         alice.ctl(peer, "pin rm own");
-        assert_eq!(pins(&alice).await, [] as [Value; 0]);
+        assert_eq!(pins(&operator).await, [] as [Value; 0]);
         operator.ctl(peer, "restore --only-name photos* copy");
         operator.ctl(peer, "folder rm photos");
         assert_eq!(operator.ctl(peer, "cat photos.test/log"), "0");
-        for _ in 0..2 {
-            operator.ctl(peer, "--tenant alice restore --only-name photos* copy");
+        for names in [
+            ["photos*"; 2],
+            ["photos", "photos.*"],
+            ["photos.*", "photos"],
+        ] {
+            for name in names {
+                operator.ctl(
+                    peer,
+                    &format!("--tenant alice restore --only-name {name} copy"),
+                );
+            }
+            alice.ctl(peer, "folder rm photos");
+            assert_eq!(alice.ctl(peer, "cat photos.alice.test/log"), "0");
+            alice.ctl(peer, "pin rm photos.alice.test");
         }
-        alice.ctl(peer, "folder rm photos");
-        assert_eq!(alice.ctl(peer, "cat photos.alice.test/log"), "0");
     });
 }
 

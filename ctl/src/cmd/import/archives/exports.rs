@@ -66,10 +66,10 @@ pub(super) fn is_unfinished(claim: &ClaimInfo) -> bool {
 /// Returns why a restore would not pin a line of a backup.
 fn left_out(pin: &Pin) -> Option<LeftOut> {
     let saved = pin.claims.as_ref().map_or(&[][..], |claims| &claims.saved);
-    if has_expired(pin) {
-        Some(LeftOut::Expired)
-    } else if !saved.is_empty() && saved.iter().all(is_unfinished) {
+    if !saved.is_empty() && saved.iter().all(is_unfinished) {
         Some(LeftOut::Unfinished)
+    } else if has_expired(pin) {
+        Some(LeftOut::Expired)
     } else {
         None
     }
@@ -310,7 +310,7 @@ impl CommandContext {
                     continue;
                 };
                 override_factors(&mut exported.pin, &job.options);
-                if part.takes_expired && has_expired(&exported.pin) {
+                if part.takes_expired && left_out(&exported.pin) == Some(LeftOut::Expired) {
                     import
                         .uploader
                         .bar

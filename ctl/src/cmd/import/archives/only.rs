@@ -211,6 +211,9 @@ impl OnlyFlags {
                 } else if cids.contains(&pin.cid) {
                     missing.remove(&pin.cid);
                     only.add(&pin.cid);
+                    if tenant.is_some() {
+                        select_pin(pin, &conditions, tenant, Root::default(), &mut only);
+                    }
                 }
             }
             if only.has_cids() {
