@@ -96,7 +96,7 @@ impl CommandContext {
         Ok(ExitReason::ProblemFound)
     }
 
-    /// Returns a selected pin of which no peer has a copy, or a root with such a shard.
+    /// Returns a selected pin of which no peer has a copy, or a root whose shards lack copies.
     async fn pin_without_copy(&self, selection: &VerifySelection) -> Result<Option<Cid>, Error> {
         let select = async |replicas| {
             let (mut conditions, mut query) = (selection.conditions.clone(), Query::default());
@@ -138,11 +138,7 @@ impl CommandContext {
                 continue;
             }
             match self.client.explain(pin.cid).await {
-                Ok(found)
-                    if matches!(
-                        found.class,
-                        Some(ReplicaClass::Replicated | ReplicaClass::UnderReplicated)
-                    ) => {}
+                Ok(found) if found.class == Some(ReplicaClass::Replicated) => {}
                 Ok(_) => return Ok(Some(pin.cid)),
                 // It was unpinned in the meantime.
                 Err(error) if error.status() == 404 => {}

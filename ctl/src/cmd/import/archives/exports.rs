@@ -104,11 +104,12 @@ fn override_factors(pin: &mut Pin, options: &PinOptions) {
     }
 }
 
-fn remove_expiry(pin: &mut Pin) {
-    eprintln!(
-        "note: {} has expired, and returns without an expiry",
-        pin.cid
-    );
+/// Lets a selected pin last if it has expired, or if its whole line would be left out.
+fn remove_expiry(pin: &mut Pin, of_line: Option<LeftOut>) {
+    if !left_out(pin).map_or(of_line.is_some(), |reason| reason == LeftOut::Expired) {
+        return;
+    }
+    eprintln!("note: {} returns without its expiry", pin.cid);
     pin.expire_at = Time::default();
     for claim in pin.claims.iter_mut().flat_map(|claims| &mut claims.saved) {
         claim.expire_at = None;
@@ -306,15 +307,15 @@ impl CommandContext {
             let mut pins = Vec::new();
             for exported in lines.by_ref().take(UPLOAD_PINS_MAX) {
                 done += 1;
-                let Some(mut exported) = only.apply(exported?) else {
+                let exported = exported?;
+                let of_line = left_out(&exported.pin);
+                let Some(mut exported) = only.apply(exported) else {
                     continue;
                 };
                 override_factors(&mut exported.pin, &job.options);
-                if part.takes_expired && left_out(&exported.pin) == Some(LeftOut::Expired) {
-                    import
-                        .uploader
-                        .bar
-                        .suspend(|| remove_expiry(&mut exported.pin));
+                if part.takes_expired {
+                    let revive = || remove_expiry(&mut exported.pin, of_line);
+                    import.uploader.bar.suspend(revive);
                 }
                 match (
                     left_out(&exported.pin),

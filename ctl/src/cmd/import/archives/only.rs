@@ -63,7 +63,7 @@ pub(super) struct Part<'a> {
 #[derive(Clone, Default)]
 struct Root {
     is_of_folder: bool,
-    /// Name of a site or a tree. Its records do not return, so the root becomes a pin.
+    /// Name of a site or a tree. Its records do not return, so the root needs a claim of its own.
     other_name: Option<String>,
 }
 
