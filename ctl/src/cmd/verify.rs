@@ -34,7 +34,7 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, clap::Args)]
 #[command(
     mut_arg("peer", |arg| arg.help("Only hash the copies on the peer with this name or ID")),
-    after_help = "Exit code 4: a copy stays damaged or was not read, or a pin has none. The peers continue after \
+    after_help = "Exit code 4: a copy stays damaged or was not read, a pin has none, or a shard has too few. The peers continue after \
         Ctrl-C and after their restart, within repair.pins_per_second or 100 pins per second."
 )]
 pub(crate) struct VerifyArgs {
@@ -92,7 +92,9 @@ impl CommandContext {
         let Some(cid) = self.pin_without_copy(&selection).await? else {
             return Ok(reason);
         };
-        eprintln!("{cid} has content without a copy; see `ipfs-cluster-ctl pin explain {cid}`");
+        eprintln!(
+            "{cid} has content without a copy, or a shard with too few; see `ipfs-cluster-ctl pin explain {cid}`"
+        );
         Ok(ExitReason::ProblemFound)
     }
 
@@ -109,7 +111,12 @@ impl CommandContext {
             return self.first_without_copy(pins).await;
         }
         let wanted = selection.conditions.replicas;
-        for class in [ReplicaClass::Unavailable, ReplicaClass::Pending] {
+        // The class of a root can hide a shard without a copy, and only a list of all pins surely has that shard.
+        let of_roots = (!selection.is_everything()).then_some(ReplicaClass::UnderReplicated);
+        for class in [ReplicaClass::Unavailable, ReplicaClass::Pending]
+            .into_iter()
+            .chain(of_roots)
+        {
             if wanted.is_some_and(|wanted| wanted != class) {
                 continue;
             }

@@ -467,7 +467,9 @@ fn expired_pin_returns_only_by_its_cid() {
         })
         .await;
         let text = expect(peer, 4, &format!("restore --only-name a-* {dir}"));
-        assert!(text.contains("--only CID"), "{text}");
+        assert!(text.contains("--only CID") && text.contains(&cid), "{text}");
+        let text = expect(peer, 0, &format!("restore {dir}"));
+        assert!(text.contains("only the source may have"), "{text}");
         assert_eq!(pins(peer).await.len(), 1);
         expect(peer, 0, &format!("restore --only {cid} {dir}"));
         assert_eq!(expect(peer, 0, "cat a-short"), "short");

@@ -167,6 +167,8 @@ impl ImportReport {
     }
 
     fn verdict(&self) -> &'static str {
+        let may_have_content =
+            |reason: &LeftOut| matches!(reason, LeftOut::Expired | LeftOut::Unfinished);
         match self.complete {
             None => "The copies are unchecked; for a verdict, repeat the command with --wait.",
             Some(true) if self.is_selection => {
@@ -174,6 +176,9 @@ impl ImportReport {
             }
             Some(true) if self.other_cids > 0 => {
                 "Each pin of the selected column has all copies; the other columns are unchecked."
+            }
+            Some(true) if self.left_out.keys().any(may_have_content) => {
+                "Each pin that was taken has all copies; only the source may have the content that is left out."
             }
             Some(true) if self.other_labels > 0 => {
                 "No content of the source would be lost: each of its pins has all copies."

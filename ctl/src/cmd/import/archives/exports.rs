@@ -145,6 +145,14 @@ struct PinImport<'a> {
 }
 
 impl PinImport<'_> {
+    fn leave_out(&mut self, pin: &Pin, reason: LeftOut) {
+        self.account.leave_out(reason);
+        if self.account.is_selection {
+            let line = printable(&format!("left out: {} {}", pin.cid, pin.name));
+            self.uploader.bar.suspend(|| eprintln!("{line}"));
+        }
+    }
+
     /// Returns `false` after an interruption.
     async fn import(&mut self, pins: Vec<ExportedPin>) -> Result<bool, CommandError> {
         let roots = Vec::from_iter(pins.iter().map(|exported| Subtree::of(&exported.pin)));
@@ -321,7 +329,7 @@ impl CommandContext {
                     left_out(&exported.pin),
                     import.families.get(&exported.pin.cid),
                 ) {
-                    (Some(reason), _) => import.account.leave_out(reason),
+                    (Some(reason), _) => import.leave_out(&exported.pin, reason),
                     (None, Some(family)) => related.entry(*family).or_default().push(exported),
                     (None, None) => pins.push(exported),
                 }

@@ -178,7 +178,7 @@ impl CommandContext {
             }
             if account.is_selection && !account.left_out.is_empty() {
                 let problem = "selected pins are expired or unfinished".to_owned();
-                account.add_gap(0, problem, "to get one back nevertheless, select it with --only CID, and an unfinished one without --tenant; pins.ndjson of the run has the CIDs");
+                account.add_gap(0, problem, "to get one back nevertheless, select it with --only CID, and an unfinished one without --tenant");
             }
             Ok(goes_on)
         };
