@@ -21,6 +21,7 @@ use ipfs_cluster_ctl::files::{
 };
 use ipfs_cluster_protocol::{
     api::pin::{Pin, PinOptions},
+    api::time::Time,
     export::parse_reader,
     units::{format_count, format_size},
 };
@@ -337,8 +338,11 @@ async fn write_pins<W: Write>(
 }
 
 pub(super) fn has_expired(pin: &Pin) -> bool {
-    pin.expire_at
-        .timestamp()
+    is_past(pin.expire_at)
+}
+
+pub(super) fn is_past(time: Time) -> bool {
+    time.timestamp()
         .is_some_and(|at| at <= super::clock::earliest())
 }
 

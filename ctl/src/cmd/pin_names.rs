@@ -224,9 +224,12 @@ impl CommandContext {
                     "\"{name}\" is the name of a folder or a site, which has versions"
                 ));
                 let mut hint = "use NAME@VERSION of a folder, or a CID from `ipfs-cluster-ctl folder history`, `site history` or `pin ls`".to_owned();
-                if !self.only_reads {
-                    hint += "; only `folder rm` removes versions of a folder";
-                }
+                hint += match self.only_reads {
+                    true => {
+                        "; with `status` and `verify`, --name NAME selects all pins that `pin ls` shows under this name"
+                    }
+                    false => "; only `folder rm` removes versions of a folder",
+                };
                 Err(CommandError::local("selecting the pin", text).with_hint(hint))
             }
             found => unique(name, found, "pin ls"),

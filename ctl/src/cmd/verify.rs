@@ -34,7 +34,7 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, clap::Args)]
 #[command(
     mut_arg("peer", |arg| arg.help("Only hash the copies on the peer with this name or ID")),
-    after_help = "Exit code 4: a copy stays damaged or was not read, a pin has none, or a shard has too few. The peers continue after \
+    after_help = "Exit code 4: a copy stays damaged or was not read, a pin has none, or a shard of a selected pin has too few. The peers continue after \
         Ctrl-C and after their restart, within repair.pins_per_second or 100 pins per second."
 )]
 pub(crate) struct VerifyArgs {
@@ -103,6 +103,8 @@ impl CommandContext {
         let select = async |replicas| {
             let (mut conditions, mut query) = (selection.conditions.clone(), Query::default());
             conditions.replicas = replicas;
+            // No peer holds the root of sharded content.
+            conditions.peer.take_if(|_| !selection.is_everything());
             conditions.add_to(&mut query);
             Ok::<_, Error>(self.client.select_statuses(&query).await?.pins)
         };

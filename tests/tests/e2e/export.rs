@@ -455,8 +455,10 @@ fn expired_pin_returns_only_by_its_cid() {
             Duration::from_secs(120),
             || async {
                 let cid = add(peer, "name=a-short&expire-in=4s", b"short").await;
+                let sharded = "name=parts&shard=true&shard-size=400000&expire-in=4s";
+                add(peer, sharded, &[7; 1000]).await;
                 peer.ctl(&["backup", "--content", &dir.to_string()]);
-                (pins(peer).await.len() == 2)
+                (pins(peer).await.contains_key(&cid))
                     .then_some(cid)
                     .ok_or("expired")
             },

@@ -71,6 +71,8 @@ pub(super) struct Account {
     pub(super) other_cids: u64,
     /// Whether the command takes only some pins of its source.
     pub(super) is_selection: bool,
+    /// Whether the command takes only the part of one tenant from a backup.
+    pub(super) is_of_tenant: bool,
     pub(super) gaps: Vec<Gap>,
     /// Roots of the mutable files of Kubo nodes.
     pub(super) trees: Vec<String>,

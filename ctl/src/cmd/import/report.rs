@@ -54,7 +54,7 @@ pub(super) struct ImportReport {
     /// State of all pins in the source. `None` with `--dry-run`.
     #[serde(flatten)]
     copies: Option<Copies>,
-    /// Whether nothing of the sources would be lost. `None` without `--wait`.
+    /// Whether nothing of the sources would be lost, apart from `left_out`. `None` without `--wait`.
     complete: Option<bool>,
     #[serde(skip)]
     failures: u64,
@@ -83,7 +83,7 @@ impl ImportReport {
             further_names: account.other_labels.further_names,
             lacks_labels: account.other_labels.is_any_lacking,
             other_cids: account.other_cids,
-            is_selection: account.is_selection,
+            is_selection: account.is_selection || account.is_of_tenant,
             copies,
             complete: None,
             failures: account.failures,

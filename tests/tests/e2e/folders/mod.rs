@@ -742,6 +742,11 @@ fn selection_of_a_backup_separates_the_owners_of_one_root() {
             assert_eq!(alice.ctl(peer, "cat photos.alice.test/log"), "0");
             alice.ctl(peer, "pin rm photos.alice.test");
         }
+        assert!(
+            operator
+                .ctl(peer, "--tenant alice restore copy")
+                .contains("keep the source")
+        );
     });
 }
 

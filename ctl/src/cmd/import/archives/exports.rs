@@ -32,7 +32,7 @@ use super::{
 use crate::{
     cmd::{
         CommandContext,
-        backup::has_expired,
+        backup::{has_expired, is_past},
         bulk::{BulkAction, BulkJob, PinSource},
         export::scan_content,
         import::{
@@ -66,9 +66,11 @@ pub(super) fn is_unfinished(claim: &ClaimInfo) -> bool {
 /// Returns why a restore would not pin a line of a backup.
 fn left_out(pin: &Pin) -> Option<LeftOut> {
     let saved = pin.claims.as_ref().map_or(&[][..], |claims| &claims.saved);
+    // Only its claim has the expiry of the root of a shard.
+    let has_ended = |claim: &ClaimInfo| claim.expire_at.is_some_and(is_past);
     if !saved.is_empty() && saved.iter().all(is_unfinished) {
         Some(LeftOut::Unfinished)
-    } else if has_expired(pin) {
+    } else if has_expired(pin) || !saved.is_empty() && saved.iter().all(has_ended) {
         Some(LeftOut::Expired)
     } else {
         None

@@ -170,6 +170,7 @@ impl CommandContext {
         check_not_of_export(&cars, account)?;
         let has_others = !lists.is_empty() || !cars.is_empty();
         let selections = only.select(self, &exports, has_others).await?;
+        account.is_of_tenant = self.tenant.is_some() && !exports.is_empty();
         let imported = async {
             // The rules of an export could reject other content.
             let mut goes_on = self.import_car_files(job, &cars, lists, account).await?;
