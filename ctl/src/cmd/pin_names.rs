@@ -129,6 +129,19 @@ impl CommandContext {
         }
     }
 
+    /// Like [`Self::cid`], for a command that examines a pin. As in `cat`, the name of a folder stands for its newest version.
+    pub(super) async fn examined_cid(&self, text: &str) -> Result<Cid, CommandError> {
+        if parse_link(text).is_err()
+            && check_name(text).is_ok()
+            && let Ok(newest) = self.client.folder_version(text, "latest").await
+        {
+            let version = format!("{text}@{}", newest.number);
+            eprintln!("note: the result covers only the newest version, {version}");
+            return self.cid(&version).await;
+        }
+        self.cid(text).await
+    }
+
     /// Returns the root of `NAME@VERSION`, as tables show the version of a folder.
     pub(super) async fn version_named(
         &self,

@@ -74,6 +74,14 @@ fn unique_name_stands_for_its_cid() {
         fs::write(dir.join("file"), "text").unwrap();
         run(peer, 0, &format!("folder save {} docs", dir.display()));
         assert_prints(peer, 1, "pin rm docs", &["a folder or a site"]);
+        fs::write(dir.join("more"), "text").unwrap();
+        run(peer, 0, &format!("folder save {} docs", dir.display()));
+        let newest = run(peer, 0, "pin ls -q docs@2");
+        for command in ["status", "recover", "pin ls", "pin explain"] {
+            let texts = ["only the newest version, docs@2", newest.trim()];
+            assert_prints(peer, 0, &format!("{command} docs"), &texts);
+        }
+        assert_prints(peer, 0, "verify docs", &["docs@2", "Whole: 1 copy"]);
         // A name never means one thing for reads and another for writes.
         add(peer, "name=docs/file", b"other").await;
         assert_eq!(run(peer, 0, "cat docs/file"), "text");
