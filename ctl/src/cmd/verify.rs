@@ -13,6 +13,7 @@ use ipfs_cluster_protocol::{
         verify::{PeerVerification, Verification, VerifySelection, VerifyState},
     },
     id::Cid,
+    pin::PinType,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -29,6 +30,8 @@ use crate::{
 
 /// First interval between two checks. Most single pins are verified by then.
 const FIRST_INTERVAL: Duration = Duration::from_millis(50);
+/// Time for which the status may lag behind a copy, such as one that an upload has just stored.
+const STATUS_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// Arguments of `verify`.
 #[derive(Debug, clap::Args)]
@@ -63,7 +66,7 @@ impl CommandContext {
         let limit = args.wait_timeout.as_deref().map(parse).transpose()?;
         let mut cids = Vec::new();
         for text in &args.cids {
-            cids.push(self.cid(text).await?);
+            cids.push(self.examined_cid(text).await?);
         }
         let mut selection = VerifySelection::of_cids(cids);
         selection.conditions = args.conditions.conditions(&self.client).await?;
@@ -143,18 +146,31 @@ impl CommandContext {
         let mut pins = Box::pin(pins);
         while let Some(pin) = pins.try_next().await? {
             let tally = Tally::of_statuses(None, pin.peer_map.values().map(|peer| peer.status));
-            if tally.copies() > 0 {
-                continue;
-            }
-            match self.client.explain(pin.cid).await {
-                Ok(found) if found.class == Some(ReplicaClass::Replicated) => {}
-                Ok(_) => return Ok(Some(pin.cid)),
-                // It was unpinned in the meantime.
-                Err(error) if error.status() == 404 => {}
-                Err(error) => return Err(error),
+            if tally.copies() == 0 && self.stays_without_copy(pin.cid).await? {
+                return Ok(Some(pin.cid));
             }
         }
         Ok(None)
+    }
+
+    async fn stays_without_copy(&self, cid: Cid) -> Result<bool, Error> {
+        let deadline = Instant::now() + STATUS_DELAY_MAX;
+        loop {
+            let found = match self.client.explain(cid).await {
+                // It was unpinned in the meantime.
+                Err(error) if error.status() == 404 => return Ok(false),
+                found => found?,
+            };
+            let is_plain = found.pin.is_some_and(|pin| pin.pin_type == PinType::Data);
+            match found.class {
+                Some(ReplicaClass::Replicated) => return Ok(false),
+                _ if is_plain && found.replicas > 0 => return Ok(false),
+                None | Some(ReplicaClass::Pending) if Instant::now() < deadline => {
+                    sleep(4 * FIRST_INTERVAL).await;
+                }
+                _ => return Ok(true),
+            }
+        }
     }
 
     /// Starts a verification. Names the first CID that is not pinned.

@@ -170,6 +170,8 @@ pub(crate) fn late_unpin_has_no_effect() {
             for command in [&["overview"][..], &["pin", "explain", &cid]] {
                 peer.wait_for_ctl(command, "check the free space").await;
             }
+            let (code, out, _) = peer.ctl(&["verify", &cid]);
+            assert!(code == 4 && out.contains("Not read: 1 copy"), "{out}");
             relay.refuse(None);
             peer.ctl(&["recover", &cid]);
             cluster.wait_for_status(0, &cid, "pinned", 1).await;

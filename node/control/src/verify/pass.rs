@@ -18,6 +18,7 @@ use ipfs_cluster_ipfs::{
 };
 use ipfs_cluster_protocol::{
     api::{
+        failure::PinFailure,
         query::Query,
         verify::{FailedCopy, LISTED_FAILURES_MAX, PeerVerification, VerifySelection, VerifyState},
     },
@@ -40,6 +41,7 @@ use super::{
     selection::{Position, Selected, SelectedCopies},
 };
 use crate::{
+    causes::LocalFault,
     cluster::{Cluster, ClusterError},
     status::TablesView,
 };
@@ -423,10 +425,15 @@ impl Run<'_> {
             }
             _ => return Examined::Pending,
         };
-        Examined::Damaged(match error.filter(|error| !error.is_empty()) {
-            Some(error) => format!("the peer fails to fetch the content: {error}"),
-            None => "the IPFS node lost the pin, and fetches it again".to_owned(),
-        })
+        match error.filter(|error| !error.is_empty()) {
+            Some(error) if LocalFault::of(&PinFailure::parse(&error)).is_some() => {
+                Examined::Unread(format!("the peer fails to pin the content: {error}"))
+            }
+            Some(error) => {
+                Examined::Damaged(format!("the peer fails to fetch the content: {error}"))
+            }
+            None => Examined::Damaged("the IPFS node lost the pin, and fetches it again".into()),
+        }
     }
 
     /// Returns the pause after each read. A scheduled pass hurries after half of its interval.
