@@ -14,7 +14,7 @@ use ipfs_cluster_protocol::{
         hint::Reason,
         site::{parse_host, parse_target},
     },
-    claim::{ClaimCommand, Deployment},
+    claim::{ClaimCommand, Deployment, Owner},
     command::LEVEL_VERSIONS,
     limited_token::LimitedToken,
     name::Name,
@@ -24,7 +24,7 @@ use ipfs_cluster_protocol::{
         share::Share,
         version::Version,
     },
-    site::Site,
+    site::{Site, target_root},
     state::{StateHeader, StateRead, StoreError, query},
     tenant,
     token::AccessToken,
@@ -219,10 +219,13 @@ async fn restore_one(
             return Err(tenant::unknown(&tenant).into());
         }
     }
-    if let Some(saved) = record.decode::<Version>()
-        && split_key(&saved.host).is_some()
-    {
-        check_history(cluster, saved, folders).await?;
+    if let Some(saved) = record.decode::<Version>() {
+        if split_key(&saved.host).is_some() {
+            check_history(cluster, saved.clone(), folders).await?;
+        }
+        if !dry_run {
+            Box::pin(end_stand_in(cluster, saved)).await?;
+        }
     }
     // The pins then only count in full.
     if kind.noun == Share::NOUN && !cluster.has_folders().await? {
@@ -247,6 +250,22 @@ async fn restore_one(
     cluster
         .restore_record(kind, bytes, overwrite, dry_run)
         .await
+}
+
+/// Lets a version that the cluster still has take over the stronger claim of a backup, which would otherwise outlast it.
+async fn end_stand_in(cluster: &Cluster, saved: Version) -> Result<(), RequestError> {
+    let (Some(root), None) = (target_root(&saved.target), &saved.tenant) else {
+        return Ok(());
+    };
+    let present = cluster.read_state(move |state| {
+        let has_stand_in = query::claim(state, &root, &Owner::Backup)?.is_some();
+        let present = query::version(state, &saved.host, saved.number)?;
+        Ok(present.filter(|it| has_stand_in && it.target == saved.target && it.tenant.is_none()))
+    });
+    match present.await? {
+        Some(version) => cluster.change::<Version>(version).await,
+        None => Ok(()),
+    }
 }
 
 /// Fails if a version belongs to another history. `folders` has those of the backup.

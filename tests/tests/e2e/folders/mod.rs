@@ -693,6 +693,28 @@ fn one_folder_returns_from_a_backup() {
 }
 
 #[test]
+fn further_copies_from_a_restore_end_with_their_versions() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[0];
+        for night in 0..2 {
+            write(peer, "data/log", night.to_string());
+            save(&operator, peer, "--replication 1 ");
+        }
+        operator.ctl(peer, "backup --content copy");
+        let history = operator.ctl(peer, "folder history photos");
+        operator.ctl(peer, "restore --replication 2 --only-name photos copy");
+        assert_eq!(operator.ctl(peer, "folder history photos"), history);
+        let pins = || operator.get(peer, "/allocations?consistency=linearizable");
+        let found = pins().await;
+        let factors = Vec::from_iter(found.iter().map(|pin| &pin["replication_factor_min"]));
+        assert_eq!(factors, [2, 2]);
+        operator.ctl(peer, "folder rm photos");
+        assert_eq!(pins().await, [] as [Value; 0]);
+    });
+}
+
+#[test]
 fn selection_of_a_backup_separates_the_owners_of_one_root() {
     run_test(async {
         let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
