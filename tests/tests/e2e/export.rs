@@ -444,6 +444,29 @@ fn import_takes_only_selected_pins() {
 }
 
 #[test]
+fn restore_names_the_run_that_has_a_removed_pin() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let dir = temp.path().display();
+        let cid = add(peer, "name=photos", b"photos").await;
+        expect(peer, 0, &format!("backup --content {dir}"));
+        expect(peer, 0, "pin rm photos");
+        add(peer, "name=later", b"later").await;
+        expect(peer, 0, &format!("backup --content {dir}"));
+        let text = expect(peer, 1, &format!("restore --only-name typo {dir}"));
+        assert!(text.contains("no other run has it"), "{text}");
+        for flags in ["--only-name photos".to_owned(), format!("--only {cid}")] {
+            let text = expect(peer, 1, &format!("restore {flags} {dir}"));
+            let run = text.split_once("run that has it: ").expect(&text).1.trim();
+            expect(peer, 0, &format!("restore {flags} {run}"));
+            assert_eq!(expect(peer, 0, "cat photos"), "photos");
+            expect(peer, 0, "pin rm photos");
+        }
+    });
+}
+
+#[test]
 fn expired_pin_returns_only_by_its_cid() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;

@@ -1,9 +1,12 @@
 //! Flags of `import` that select pins of exports.
 
-use std::collections::{BTreeMap, HashSet};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    fs,
+};
 
 use ipfs_cluster_ctl::files::{
-    export::BACKUPS,
+    export::{BACKUPS, Backup},
     pin_list::{Selection, is_stand_in},
 };
 use ipfs_cluster_protocol::{
@@ -30,6 +33,7 @@ use crate::{
     cmd::{
         CommandContext, parse_link,
         selection::{name_conditions, parse_pair},
+        status::progress_bar,
     },
     exit::CommandError,
     output::{advice::shell_word, table::printable},
@@ -162,6 +166,87 @@ fn refused(cause: impl ToString) -> CommandError {
     CommandError::local("selecting pins", cause)
 }
 
+/// Parsed [`OnlyFlags`].
+struct Wanted {
+    conditions: PinConditions,
+    /// Empty if the conditions select the pins.
+    cids: HashSet<Cid>,
+    has_folders: bool,
+    tenant: Option<String>,
+}
+
+impl Wanted {
+    /// Returns the selected pins and folders of one run, and removes its CIDs from `missing`.
+    fn select(
+        &self,
+        backup: &Backup,
+        missing: &mut HashSet<Cid>,
+    ) -> Result<(Selection, RecordBackup), CommandError> {
+        let (conditions, tenant) = (&self.conditions, self.tenant.as_deref());
+        let all = || Selection::of_tenant(self.tenant.clone());
+        let (mut visible, mut only) = (all(), all());
+        let is_named = |name: &str| self.has_folders && conditions.matches_name(name);
+        let (folders, roots) = select_folders(&backup.records, tenant, is_named);
+        for line in backup.pins()? {
+            let Some(pin) = visible.apply(line?).map(|line| line.pin) else {
+                continue;
+            };
+            if !matches!(pin.pin_type, PinType::Data | PinType::Meta) {
+                continue;
+            }
+            if self.cids.is_empty() {
+                let root = roots.get(&pin.cid).cloned().unwrap_or_default();
+                select_pin(pin, conditions, tenant, root, &mut only);
+            } else if self.cids.contains(&pin.cid) {
+                missing.remove(&pin.cid);
+                only.add(&pin.cid);
+                if tenant.is_some() {
+                    select_pin(pin, conditions, tenant, Root::default(), &mut only);
+                }
+            }
+        }
+        Ok((only, folders))
+    }
+
+    /// Returns the next step, with the latest run that has a selected pin.
+    fn search_other_runs(&self, exports: &[Export]) -> String {
+        let bar = progress_bar("{spinner} searching the other runs, {pos} so far");
+        let mut unread = None;
+        for export in exports {
+            let backups = export.dir.join(BACKUPS);
+            let runs = fs::read_dir(&backups).map_err(|_| unread = Some(backups));
+            let runs = runs.into_iter().flatten().flatten().map(|run| run.path());
+            // The name of a run starts with its time.
+            for run in BTreeSet::from_iter(runs).into_iter().rev() {
+                if run == export.backup.dir || !run.is_dir() {
+                    continue;
+                }
+                bar.inc(1);
+                let backup = Backup::open(&run).map_err(CommandError::from);
+                match backup.and_then(|it| self.select(&it, &mut HashSet::new())) {
+                    Ok((pins, _)) if pins.has_cids() => {
+                        bar.finish_and_clear();
+                        let run = printable(&shell_word(run.display()));
+                        return format!("restore it from the latest run that has it: {run}");
+                    }
+                    Ok(_) => {}
+                    Err(_) => unread = Some(run),
+                }
+            }
+        }
+        bar.finish_and_clear();
+        let others = unread.map_or("no other run has it".to_owned(), |path| {
+            printable(&format!(
+                "{} is unreadable, and no other run has it",
+                path.display()
+            ))
+        });
+        format!(
+            "{others}; select the pins of a tenant with --tenant, and a folder without a version"
+        )
+    }
+}
+
 impl OnlyFlags {
     /// Returns the exports that have selected pins. Fails if a CID or the conditions match nothing.
     pub(super) async fn select<'a>(
@@ -170,11 +255,10 @@ impl OnlyFlags {
         exports: &'a [Export],
         has_other_sources: bool,
     ) -> Result<Vec<Part<'a>>, CommandError> {
-        let all = || Selection::of_tenant(context.tenant.clone());
         if *self == Self::default() {
             let whole = |export| Part {
                 export,
-                pins: all(),
+                pins: Selection::of_tenant(context.tenant.clone()),
                 folders: None,
                 takes_expired: false,
             };
@@ -191,52 +275,38 @@ impl OnlyFlags {
             parse_link(text).map_err(|error| error.with_hint("select a name with --only-name"))?;
             cids.insert(context.cid(text).await?);
         }
-        let (mut missing, mut selections) = (cids.clone(), Vec::new());
-        let tenant = context.tenant.as_deref();
+        let wanted = Wanted {
+            has_folders: self.only_name.is_some() && self.only_meta.is_empty(),
+            conditions,
+            cids,
+            tenant: context.tenant.clone(),
+        };
+        let (mut missing, mut selections) = (wanted.cids.clone(), Vec::new());
         for export in exports {
-            let (mut visible, mut only) = (all(), all());
-            let has_folders = self.only_name.is_some() && self.only_meta.is_empty();
-            let is_named = |name: &str| has_folders && conditions.matches_name(name);
-            let (folders, roots) = select_folders(&export.backup.records, tenant, is_named);
-            for line in export.backup.pins()? {
-                let Some(pin) = visible.apply(line?).map(|line| line.pin) else {
-                    continue;
-                };
-                if !matches!(pin.pin_type, PinType::Data | PinType::Meta) {
-                    continue;
-                }
-                if cids.is_empty() {
-                    let root = roots.get(&pin.cid).cloned().unwrap_or_default();
-                    select_pin(pin, &conditions, tenant, root, &mut only);
-                } else if cids.contains(&pin.cid) {
-                    missing.remove(&pin.cid);
-                    only.add(&pin.cid);
-                    if tenant.is_some() {
-                        select_pin(pin, &conditions, tenant, Root::default(), &mut only);
-                    }
-                }
-            }
-            if only.has_cids() {
+            let (pins, folders) = wanted.select(&export.backup, &mut missing)?;
+            if pins.has_cids() {
                 selections.push(Part {
                     export,
-                    pins: only,
+                    pins,
                     folders: Some(folders),
-                    takes_expired: !cids.is_empty(),
+                    takes_expired: !wanted.cids.is_empty(),
                 });
             }
         }
-        let hint = format!("for the pins of an earlier run, restore its directory in {BACKUPS}");
-        if let Some(cid) = missing.iter().map(Cid::to_string).min() {
-            return Err(refused(format!("the backup has no pin {cid}")).with_hint(hint));
+        let cid = missing.iter().min().copied();
+        if cid.is_none() && !selections.is_empty() {
+            print_notes(wanted.tenant.as_deref());
+            return Ok(selections);
         }
-        if selections.is_empty() {
-            let hint = format!(
-                "select the pins of a tenant with --tenant, and a folder without a version; {hint}"
-            );
-            return Err(refused("no pin of the backup has these conditions").with_hint(hint));
-        }
-        print_notes(tenant);
-        Ok(selections)
+        let problem = match cid {
+            Some(cid) => format!("this run of the backup has no pin {cid}"),
+            None => "no pin of this run of the backup has these conditions".to_owned(),
+        };
+        let wanted = Wanted {
+            cids: HashSet::from_iter(cid),
+            ..wanted
+        };
+        Err(refused(problem).with_hint(wanted.search_other_runs(exports)))
     }
 
     fn conditions(&self) -> Result<PinConditions, CommandError> {
