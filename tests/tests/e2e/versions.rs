@@ -217,6 +217,8 @@ fn new_cluster_gets_history_and_claims() {
             assert_eq!(get_lines(new, "/allocations").await, pins);
         }
         assert_eq!(history(new), "4 3* 2");
+        let previous = &get(new, "/sites/shop.test").await["previous"];
+        assert_eq!(*previous, format!("/ipfs/{}", cids[1]));
         let path = "/sites/shop.test/versions";
         assert_eq!(get(new, path).await, get(old, path).await);
         for cid in &cids[1..] {

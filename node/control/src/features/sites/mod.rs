@@ -452,7 +452,15 @@ impl Sites {
     async fn describe(&self, sites: &[&Site]) -> Result<Vec<SiteInfo>, ClusterError> {
         let (mut described, mut previews) = (Vec::new(), BTreeMap::<&str, Vec<PreviewInfo>>::new());
         for (site, faults) in sites.iter().zip(self.content_faults(sites).await?) {
-            let info = self.describe_row(site, faults);
+            let mut info = self.describe_row(site, faults);
+            // A restored website has had no switch yet.
+            if info.previous.is_none() && site.history.count > 1 {
+                let (host, live) = (site.host.clone(), site.history.live);
+                let older = self
+                    .0
+                    .read_state(move |state| query::newest_versions(state, &host, live, 1));
+                info.previous = older.await?.pop().map(|version| version.target);
+            }
             match &site.preview {
                 None => described.push(info),
                 Some(_) if site.has_ended(wall_clock()) => {}
