@@ -54,6 +54,8 @@ fn overview_and_health_name_problems() {
                 http::ok(peer.request("GET", "/health/ready?for=write").await)
             })
             .await;
+            // Without the report of the holder, the pin would be unconfirmed instead of unavailable.
+            wait_for_overview(peer, "copy", |overview| overview["pins"]["replicated"] == 1).await;
         }
 
         let holder = info["allocations"][0].as_str().unwrap().to_owned();
