@@ -23,7 +23,7 @@ use ipfs_cluster_protocol::{
     api::pin::{Pin, PinOptions},
     api::time::Time,
     export::parse_reader,
-    units::{format_count, format_size},
+    units::format_size,
 };
 use serde::Serialize;
 
@@ -139,8 +139,8 @@ struct BackupReport {
 impl Text for BackupReport {
     fn text(&self) -> String {
         format!(
-            "{} pins as of index {} written to {} ({}).\n",
-            format_count(self.pins),
+            "{} as of index {} written to {} ({}).\n",
+            counted(self.pins, "pin"),
             self.index,
             self.file.display(),
             format_size(self.bytes)

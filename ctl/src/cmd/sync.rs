@@ -24,7 +24,7 @@ use ipfs_cluster_protocol::{
     },
     id::Cid,
     trash::Removal,
-    units::format_count,
+    units::{counted, format_count},
 };
 use serde::Serialize;
 use serde_json::json;
@@ -161,10 +161,10 @@ impl SyncReport {
             let _ = writeln!(text, "{} more stay pinned", format_count(more));
         }
         if self.prune && self.plan.other_owners > 0 {
-            let others = format_count(self.plan.other_owners);
+            let others = counted(self.plan.other_owners, "pin");
             let _ = writeln!(
                 text,
-                "{others} pins of sites, names or other owners are not in the list and stay"
+                "not in the list, but kept for sites, names or other owners: {others}"
             );
         }
         text
@@ -233,23 +233,23 @@ impl Text for SyncReport {
             );
         }
         if plan.other_lists > 0 {
-            let others = format_count(plan.other_lists);
+            let others = counted(plan.other_lists, "pin");
             let _ = writeln!(
                 text,
-                "{others} pins in the file belong to other lists{}",
+                "other lists have {others} of the file{}",
                 if plan.has_claims {
                     ", too"
                 } else {
-                    " and stay unchanged"
+                    ", which the sync does not change"
                 }
             );
         }
         if plan.other_files > 0 {
-            let others = format_count(plan.other_files);
+            let others = counted(plan.other_files, "pin");
             let _ = writeln!(
                 text,
-                "{others} pins of a list {list:?} come from another or an unknown file and stay \
-                 unchanged; if they belong to this file, add --list {list:?}"
+                "the sync leaves {others} of a list {list:?} from another or an unknown file \
+                 unchanged; if that list belongs to this file, add --list {list:?}"
             );
         }
         text
@@ -279,8 +279,8 @@ impl CommandContext {
         self.compare_pins(&mut plan, &mut wanted).await?;
         if plan.other_lists > 0 && !plan.has_claims && !args.dry_run {
             let text = format!(
-                "{} pins belong to other lists, whose prunes would remove them",
-                plan.other_lists
+                "the prunes of other lists would remove {} of this one",
+                counted(plan.other_lists, "pin")
             );
             return Err(CommandError::local("syncing the list", text)
                 .with_hint("upgrade all peers, so that lists can share pins"));

@@ -16,7 +16,7 @@ use ipfs_cluster_protocol::{
     state::trash::exceeds_quotas,
     tenant::check_name,
     trash::Removal,
-    units::{format_count, format_size, parse_size},
+    units::{counted, format_count, format_size, parse_size},
 };
 use serde::Serialize;
 
@@ -220,8 +220,8 @@ impl CommandContext {
             return Ok(());
         };
         eprintln!(
-            "warning: the trash of {name} has {} pins ({}); a lower quota deletes the oldest ones for good, until the rest fits",
-            format_count(trash.rows),
+            "warning: the trash of {name} has {} ({}); a lower quota deletes the oldest ones for good, until the rest fits",
+            counted(trash.rows, "pin"),
             format_size(trash.bytes)
         );
         match is_confirmed || !io::stdin().is_terminal() || super::flags::confirm()? {

@@ -566,10 +566,7 @@ fn sync_changes_only_pins_of_its_list() {
         }
         // Another list does not change the pins of this one.
         let (_, out, _) = sync(format!("{a} x\n"), &["--dry-run", "--list", "other"]);
-        assert!(
-            out.contains("1 pins in the file belong to other lists"),
-            "{out}"
-        );
+        assert!(out.contains("other lists have 1 pin of the file"), "{out}");
         assert_eq!(pins(peer).await, all);
         let (code, out, err) = sync(String::new(), &["--yes", "--prune", "--allow-empty"]);
         assert_eq!(
@@ -611,12 +608,7 @@ fn files_with_one_name_are_different_lists() {
             ),
             ("a", &[&a], &[], "0 added, 0 changed, 1 removed"),
             ("b", &[&b], &[], "0 to add, 0 to change, 0 to remove"),
-            (
-                "moved",
-                &[&a],
-                &[],
-                "1 pins in the file belong to other lists",
-            ),
+            ("moved", &[&a], &[], "other lists have 1 pin of the file"),
             ("moved", &[&a, &b], &named, "0 added, 2 changed, 0 removed"),
         ] {
             let text = sync(dir, cids, flags);

@@ -77,7 +77,7 @@ async fn check_drain(cluster: &mut Cluster) {
     wait_until("progress of the drain", LIMIT, || async {
         let peers = peers(&cluster.peers[1]);
         let mut lines = peers.lines().filter(|line| line.starts_with(&id));
-        let shown = lines.any(|line| line.contains("Leaving, 1 pins to go"));
+        let shown = lines.any(|line| line.contains("Leaving, 1 pin to go"));
         shown.then_some(()).ok_or(peers)
     })
     .await;
@@ -314,7 +314,7 @@ fn peer_with_last_copy_does_not_leave() {
         assert_eq!(cluster.peers[2].stop().await, Some(0));
         let log = cluster.peers[2].log();
         assert!(
-            log.contains("no other available peer holds 1 pins"),
+            log.contains("no other available peer holds 1 of the pins"),
             "{log}"
         );
         assert!(peers(&cluster.peers[0]).contains(&id));

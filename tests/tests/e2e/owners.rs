@@ -79,7 +79,7 @@ fn live_site_stays_after_unpin_and_prune() {
         run(peer, 0, &format!("pin add {cid}"));
         assert_prints(peer, 0, &format!("pin rm --wait {cid}"), &[&stays]);
         let file = list(peer, &run(peer, 0, "--enc json pin ls"));
-        assert_prints(peer, 0, &format!("import {file}"), &["1 pins: 1 added"]);
+        assert_prints(peer, 0, &format!("import {file}"), &["1 pin: 1 added"]);
         let remove = format!("pin rm --from {file}");
         let counts = "0 unpinned, 1 kept by other owners";
         assert_prints(peer, 0, &remove, &[&stays, counts]);
@@ -95,7 +95,7 @@ fn live_site_stays_after_unpin_and_prune() {
         list(peer, "");
         assert_prints(peer, 0, &plan, &[&stays, "0 to remove, 1 kept by other"]);
         assert_prints(peer, 0, &apply, &[&stays, "0 removed, 1 kept by other"]);
-        assert_prints(peer, 0, &apply, &["are not in the list and stay"]);
+        assert_prints(peer, 0, &apply, &["not in the list, but kept"]);
 
         assert_prints(
             peer,

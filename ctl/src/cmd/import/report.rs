@@ -216,8 +216,9 @@ fn copies_text(copies: &Copies, is_hashed: bool) -> String {
 
 impl Text for ImportReport {
     fn text(&self) -> String {
-        let [pins, added, unchanged, failed] =
-            [self.pins, self.added, self.unchanged, self.failures].map(format_count);
+        let pins = counted(self.pins, "pin");
+        let [added, unchanged, failed] =
+            [self.added, self.unchanged, self.failures].map(format_count);
         let (verb, raised) = match self.copies {
             Some(_) => ("added", "raised"),
             None => ("missing from the cluster", "with weaker options"),
@@ -225,7 +226,7 @@ impl Text for ImportReport {
         let raised = count_if_any(self.raised, raised);
         let elapsed = &self.elapsed;
         let mut text = format!(
-            "{pins} pins: {added} {verb}{raised}, {unchanged} unchanged, {failed} failed ({elapsed})\n"
+            "{pins}: {added} {verb}{raised}, {unchanged} unchanged, {failed} failed ({elapsed})\n"
         );
         if self.uploaded > 0 {
             let size = format_size(self.uploaded);

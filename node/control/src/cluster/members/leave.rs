@@ -34,7 +34,7 @@ pub enum LeaveError {
     LastMember,
     /// Some content would leave the cluster together with the peer.
     #[error(
-        "no other available peer holds {pins} pins of this peer ({cids}); this peer stays a member: \
+        "no other available peer holds {pins} of the pins of this peer ({cids}); this peer stays a member: \
          start it again, then run `ipfs-cluster-ctl peers rm {peer} --wait`"
     )]
     LastCopies {
