@@ -103,17 +103,16 @@ impl CommandContext {
 
     /// Returns a selected pin of which no peer has a copy, or a root whose shards lack copies.
     async fn pin_without_copy(&self, selection: &VerifySelection) -> Result<Option<Cid>, Error> {
+        let deadline = Instant::now() + STATUS_DELAY_MAX;
         let select = async |replicas| {
-            let (mut conditions, mut query) = (selection.conditions.clone(), Query::default());
+            let (mut conditions, mut query) = (selection.pin_conditions(), Query::default());
             conditions.replicas = replicas;
-            // No peer holds the root of sharded content.
-            conditions.peer.take_if(|_| !selection.is_everything());
             conditions.add_to(&mut query);
             Ok::<_, Error>(self.client.select_statuses(&query).await?.pins)
         };
         if !selection.cids.is_empty() {
             let pins = self.client.status_of_cids(&selection.cids, false).await?;
-            return self.first_without_copy(pins).await;
+            return self.first_without_copy(pins, deadline).await;
         }
         let wanted = selection.conditions.replicas;
         // The class of a root can hide a shard without a copy, and only a list of all pins surely has that shard.
@@ -128,11 +127,11 @@ impl CommandContext {
             let pins = match select(Some(class)).await {
                 // A peer that has just started cannot select by class.
                 Err(_) if wanted.is_none() => {
-                    return self.first_without_copy(select(None).await?).await;
+                    return self.first_without_copy(select(None).await?, deadline).await;
                 }
                 pins => pins?,
             };
-            if let Some(cid) = self.first_without_copy(pins).await? {
+            if let Some(cid) = self.first_without_copy(pins, deadline).await? {
                 return Ok(Some(cid));
             }
         }
@@ -142,19 +141,19 @@ impl CommandContext {
     async fn first_without_copy(
         &self,
         pins: impl Stream<Item = Result<GlobalPinInfo, Error>>,
+        deadline: Instant,
     ) -> Result<Option<Cid>, Error> {
         let mut pins = Box::pin(pins);
         while let Some(pin) = pins.try_next().await? {
             let tally = Tally::of_statuses(None, pin.peer_map.values().map(|peer| peer.status));
-            if tally.copies() == 0 && self.stays_without_copy(pin.cid).await? {
+            if tally.copies() == 0 && self.stays_without_copy(pin.cid, deadline).await? {
                 return Ok(Some(pin.cid));
             }
         }
         Ok(None)
     }
 
-    async fn stays_without_copy(&self, cid: Cid) -> Result<bool, Error> {
-        let deadline = Instant::now() + STATUS_DELAY_MAX;
+    async fn stays_without_copy(&self, cid: Cid, deadline: Instant) -> Result<bool, Error> {
         loop {
             let found = match self.client.explain(cid).await {
                 // It was unpinned in the meantime.

@@ -89,6 +89,15 @@ impl VerifySelection {
         self.cids.is_empty() && !self.has_conditions()
     }
 
+    /// Returns the conditions that find the pins. Others than the peer can select the root of sharded content, which no peer holds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pin_conditions(&self) -> PinConditions {
+        let mut conditions = self.conditions.clone();
+        conditions.peer.take_if(|_| !self.is_everything());
+        conditions
+    }
+
     fn has_conditions(&self) -> bool {
         let only_peer = PinConditions {
             peer: self.conditions.peer.clone(),

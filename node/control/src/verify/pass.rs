@@ -69,6 +69,9 @@ pub(super) struct PassRecord {
     /// Last pack that a pass over all pins has hashed before these.
     #[serde(default)]
     pub(super) pack: Option<u64>,
+    /// Number of the unread copies that the IPFS node refuses to pin. They hide no damage of a copy that counts.
+    #[serde(default)]
+    pub(super) refused: u64,
     /// Progress for clients. A scheduled pass has no time of a request.
     pub(super) report: PeerVerification,
 }
@@ -87,6 +90,8 @@ enum Examined {
     Repaired,
     Damaged(String),
     Unread(String),
+    /// A full disk or a proxy keeps the IPFS node from pinning.
+    Refused(String),
     Pending,
     /// The peer no longer holds the pin.
     Gone,
@@ -206,7 +211,8 @@ impl Pass {
         while let Some((pin, examined, position)) = results.next().await {
             self.count(&pin, examined, position);
         }
-        selection.is_everything() && self.record.lock().report.copies.unread == 0
+        let record = self.record.lock();
+        selection.is_everything() && record.report.copies.unread == record.refused
     }
 
     async fn wait_after(&self, error: impl ToString) {
@@ -218,13 +224,14 @@ impl Pass {
     fn count(&self, pin: &Pin, examined: Examined, position: Position) {
         let mut record = self.record.lock();
         record.position = position;
+        record.refused += u64::from(matches!(examined, Examined::Refused(_)));
         let report = &mut record.report;
         let copies = &mut report.copies;
         let (count, error) = match examined {
             Examined::Whole => (&mut copies.whole, None),
             Examined::Repaired => (&mut copies.repaired, None),
             Examined::Damaged(error) => (&mut copies.damaged, Some(error)),
-            Examined::Unread(error) => (&mut copies.unread, Some(error)),
+            Examined::Unread(error) | Examined::Refused(error) => (&mut copies.unread, Some(error)),
             Examined::Pending => (&mut copies.pending, None),
             Examined::Gone => return,
         };
@@ -427,7 +434,7 @@ impl Run<'_> {
         };
         match error.filter(|error| !error.is_empty()) {
             Some(error) if LocalFault::of(&PinFailure::parse(&error)).is_some() => {
-                Examined::Unread(format!("the peer fails to pin the content: {error}"))
+                Examined::Refused(format!("the peer fails to pin the content: {error}"))
             }
             Some(error) => {
                 Examined::Damaged(format!("the peer fails to fetch the content: {error}"))

@@ -384,6 +384,7 @@ async fn new_record(cluster: &Cluster, selection: String) -> Result<PassRecord, 
         end,
         position: Position::default(),
         pack: None,
+        refused: 0,
         report,
     })
 }

@@ -62,11 +62,10 @@ pub(super) struct SelectedCopies {
 
 impl SelectedCopies {
     pub(super) fn new(cluster: Cluster, selection: VerifySelection, at: Position) -> Self {
-        let mut conditions = selection.conditions.clone();
-        // No peer holds the root of a sharded pin, which other conditions can select.
-        conditions.peer = selection
-            .is_everything()
-            .then(|| cluster.net().local_peer().clone());
+        let mut conditions = selection.pin_conditions();
+        if selection.is_everything() {
+            conditions.peer = Some(cluster.net().local_peer().clone());
+        }
         let list = PinList {
             conditions,
             types: PinTypeFilter::ALL,
