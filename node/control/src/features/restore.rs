@@ -14,7 +14,7 @@ use ipfs_cluster_protocol::{
         hint::Reason,
         site::{parse_host, parse_target},
     },
-    claim::{ClaimCommand, Deployment, Owner},
+    claim::{ClaimCommand, Deployment},
     command::LEVEL_VERSIONS,
     limited_token::LimitedToken,
     name::Name,
@@ -254,13 +254,14 @@ async fn restore_one(
 
 /// Lets a version that the cluster still has take over the stronger claim of a backup, which would otherwise outlast it.
 async fn end_stand_in(cluster: &Cluster, saved: Version) -> Result<(), RequestError> {
-    let (Some(root), None) = (target_root(&saved.target), &saved.tenant) else {
+    let Some(root) = target_root(&saved.target) else {
         return Ok(());
     };
     let present = cluster.read_state(move |state| {
-        let has_stand_in = query::claim(state, &root, &Owner::Backup)?.is_some();
+        let has_stand_in = query::has_stand_in(state, saved.tenant.as_deref(), &root)?;
         let present = query::version(state, &saved.host, saved.number)?;
-        Ok(present.filter(|it| has_stand_in && it.target == saved.target && it.tenant.is_none()))
+        Ok(present
+            .filter(|it| has_stand_in && it.target == saved.target && it.tenant == saved.tenant))
     });
     match present.await? {
         Some(version) => cluster.change::<Version>(version).await,

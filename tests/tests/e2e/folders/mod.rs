@@ -697,20 +697,33 @@ fn further_copies_from_a_restore_end_with_their_versions() {
     run_test(async {
         let (cluster, operator) = start_with_login(Setup::with_peers(2)).await;
         let peer = &cluster.peers[0];
-        for night in 0..2 {
-            write(peer, "data/log", night.to_string());
-            save(&operator, peer, "--replication 1 ");
+        let alice = operator.tenant(
+            peer,
+            "alice",
+            "--max-size 30MB --replication-min 1 --replication-max 1",
+        );
+        for (user, saves, restores) in [
+            (&operator, "--replication 1 ", ""),
+            (&alice, "", "--tenant alice "),
+        ] {
+            for night in 0..2 {
+                write(peer, "data/log", format!("{saves}{night}"));
+                save(user, peer, saves);
+            }
+            operator.ctl(peer, "backup --content copy");
+            let history = user.ctl(peer, "folder history photos");
+            operator.ctl(
+                peer,
+                &format!("{restores}restore --replication 2 --only-name photos copy"),
+            );
+            assert_eq!(user.ctl(peer, "folder history photos"), history);
+            let pins = || operator.get(peer, "/allocations?consistency=linearizable");
+            let found = pins().await;
+            let factors = Vec::from_iter(found.iter().map(|pin| &pin["replication_factor_min"]));
+            assert_eq!(factors, [2, 2], "{restores}");
+            user.ctl(peer, "folder rm photos");
+            assert_eq!(pins().await, [] as [Value; 0], "{restores}");
         }
-        operator.ctl(peer, "backup --content copy");
-        let history = operator.ctl(peer, "folder history photos");
-        operator.ctl(peer, "restore --replication 2 --only-name photos copy");
-        assert_eq!(operator.ctl(peer, "folder history photos"), history);
-        let pins = || operator.get(peer, "/allocations?consistency=linearizable");
-        let found = pins().await;
-        let factors = Vec::from_iter(found.iter().map(|pin| &pin["replication_factor_min"]));
-        assert_eq!(factors, [2, 2]);
-        operator.ctl(peer, "folder rm photos");
-        assert_eq!(pins().await, [] as [Value; 0]);
     });
 }
 

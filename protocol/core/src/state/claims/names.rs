@@ -92,13 +92,8 @@ impl CommandContext<'_> {
         let Some((seq, mut row)) = self.live_row(cid)? else {
             return Ok(None);
         };
-        let mut stand_ins = vec![Owner::Backup];
+        let stand_ins = query::tenants::stand_ins(self.tx, tenant, seq)?;
         if let Some(tenant) = tenant {
-            let requests = query::tenants::requests_on(self.tx, tenant, seq)?.into_iter();
-            stand_ins = requests
-                .filter(|claim| claim.stands_in)
-                .map(|claim| claim.owner)
-                .collect();
             let own = store::with_prefix(
                 self.tx,
                 &store::payer_prefix(seq, tenant),

@@ -64,7 +64,7 @@ pub use {
     folders::{replaced_versions, restored_history, version_conflict},
     records::site,
     shares::{families, newest_named, share},
-    tenants::{add_tenant_names, leases, tenant_uploads},
+    tenants::{add_tenant_names, has_stand_in, leases, tenant_uploads},
     trees::{changing_trees, other_roots, paid_for_link, passing_roots, tree_root},
 };
 

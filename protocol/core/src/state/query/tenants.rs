@@ -337,6 +337,38 @@ pub(crate) fn requests_on(
     )
 }
 
+/// Returns the owners that can stand in for the records of a tenant or the operator during a restore.
+pub(crate) fn stand_ins(
+    read: &dyn StateRead,
+    tenant: Option<&str>,
+    seq: PinSeq,
+) -> Result<Vec<Owner>, StoreError> {
+    let Some(tenant) = tenant else {
+        return Ok(vec![Owner::Backup]);
+    };
+    let requests = requests_on(read, tenant, seq)?.into_iter();
+    Ok(Vec::from_iter(
+        requests
+            .filter(|claim| claim.stands_in)
+            .map(|claim| claim.owner),
+    ))
+}
+
+/// Returns whether a claim on a CID stands in for the records of a tenant or the operator.
+pub fn has_stand_in(
+    read: &dyn StateRead,
+    tenant: Option<&str>,
+    cid: &Cid,
+) -> Result<bool, StoreError> {
+    let Some(seq) = rows::seq_of_cid(read, cid)? else {
+        return Ok(false);
+    };
+    match stand_ins(read, tenant, seq)?.first() {
+        Some(owner) => Ok(store::get(read, seq, owner)?.is_some()),
+        None => Ok(false),
+    }
+}
+
 pub(crate) fn requests_for(
     read: &dyn StateRead,
     tenant: &str,
