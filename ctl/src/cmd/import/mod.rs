@@ -56,8 +56,8 @@ use crate::{
 
 const NOTES: &str = "\
 The variable IPFS_CLUSTER_IMPORT_TOKEN has the token for the source. With --wait, the exit code is 0
-only if nothing of the sources would be lost, apart from the entries that the report leaves out, such as
-expired pins. To continue after an interruption, repeat the command.";
+only if nothing of the selected pins would be lost, apart from those that the report leaves out,
+such as expired ones. To continue after an interruption, repeat the command.";
 
 /// Arguments of `import`.
 #[derive(Debug, clap::Args)]

@@ -49,12 +49,12 @@ pub(super) struct ImportReport {
     lacks_labels: bool,
     /// Number of CIDs outside the columns that the user selected.
     other_cids: u64,
-    #[serde(skip)]
+    /// Whether the sources can have further pins, which the command has not selected.
     is_selection: bool,
     /// State of all pins in the source. `None` with `--dry-run`.
     #[serde(flatten)]
     copies: Option<Copies>,
-    /// Whether nothing of the sources would be lost, apart from `left_out`. `None` without `--wait`.
+    /// Whether nothing of the selected pins would be lost, apart from `left_out`. `None` without `--wait`.
     complete: Option<bool>,
     #[serde(skip)]
     failures: u64,

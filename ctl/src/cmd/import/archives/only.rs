@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     fs,
+    path::Path,
 };
 
 use ipfs_cluster_ctl::files::{
@@ -211,10 +212,16 @@ impl Wanted {
     /// Returns the next step, with the latest run that has a selected pin.
     fn search_other_runs(&self, exports: &[Export]) -> String {
         let bar = progress_bar("{spinner} searching the other runs, {pos} so far");
-        let mut unread = None;
+        let mut unread = String::new();
+        let skip = |path: &Path| {
+            printable(&format!(
+                "{} is unreadable; apart from that, ",
+                path.display()
+            ))
+        };
         for export in exports {
             let backups = export.dir.join(BACKUPS);
-            let runs = fs::read_dir(&backups).map_err(|_| unread = Some(backups));
+            let runs = fs::read_dir(&backups).map_err(|_| unread = skip(&backups));
             let runs = runs.into_iter().flatten().flatten().map(|run| run.path());
             // The name of a run starts with its time.
             for run in BTreeSet::from_iter(runs).into_iter().rev() {
@@ -227,22 +234,18 @@ impl Wanted {
                     Ok((pins, _)) if pins.has_cids() => {
                         bar.finish_and_clear();
                         let run = printable(&shell_word(run.display()));
-                        return format!("restore it from the latest run that has it: {run}");
+                        return format!(
+                            "{unread}restore it from the latest run that has it: {run}"
+                        );
                     }
                     Ok(_) => {}
-                    Err(_) => unread = Some(run),
+                    Err(_) => unread = skip(&run),
                 }
             }
         }
         bar.finish_and_clear();
-        let others = unread.map_or("no other run has it".to_owned(), |path| {
-            printable(&format!(
-                "{} is unreadable, and no other run has it",
-                path.display()
-            ))
-        });
         format!(
-            "{others}; select the pins of a tenant with --tenant, and a folder without a version"
+            "{unread}no other run has it; select the pins of a tenant with --tenant, and a folder without a version"
         )
     }
 }
