@@ -16,7 +16,7 @@ use ipfs_cluster_protocol::{
     records::folder::check_name,
 };
 
-use super::{CommandContext, parse_link, searching};
+use super::{CommandContext, folder::warn_if_incomplete, parse_link, searching};
 use crate::{
     exit::CommandError,
     output::{advice::shell_quoted, table::printable},
@@ -137,7 +137,7 @@ impl CommandContext {
         {
             let version = format!("{text}@{}", newest.number);
             eprintln!("note: the result covers only the newest version, {version}");
-            return self.cid(&version).await;
+            return self.cid(&warn_if_incomplete(text, newest).target).await;
         }
         self.cid(text).await
     }

@@ -63,6 +63,7 @@ impl Text for BulkReport {
             ..
         } = &self.sum;
         let applied = applied.saturating_sub(raised + self.kept);
+        let pins = counted(*lines, "pin");
         let [lines, applied, unchanged, failed] =
             [*lines, applied, *unchanged, self.failures].map(format_count);
         if self.action == BulkAction::Restore && self.mode.dry_run {
@@ -76,7 +77,7 @@ impl Text for BulkReport {
             };
             let weaker = count_if_any(*raised, "have weaker options or fewer names");
             return format!(
-                "{lines} pins in the file: {applied} are missing from the cluster{differ}{weaker}, \
+                "{pins} in the file: {applied} are missing from the cluster{differ}{weaker}, \
                  {unchanged} are unchanged{failed}.\n"
             );
         }

@@ -18,9 +18,10 @@ use ipfs_cluster_protocol::{
     trash::Removal,
 };
 
+pub(super) use self::text::warn_if_incomplete;
 use self::{
     save::SaveArgs,
-    text::{FolderTable, VersionTable, describe_versions, warn_if_incomplete},
+    text::{FolderTable, VersionTable, describe_versions},
 };
 use super::{CommandContext, parse_link, pin_names::unknown_name, site::all_versions};
 use crate::{

@@ -74,7 +74,7 @@ pub(super) fn describe_versions(folder: &FolderInfo) -> String {
     )
 }
 
-pub(super) fn warn_if_incomplete(name: &str, version: VersionInfo) -> VersionInfo {
+pub(in crate::cmd) fn warn_if_incomplete(name: &str, version: VersionInfo) -> VersionInfo {
     if version.incomplete {
         eprintln!(
             "warning: {name}@{} is incomplete: files were unreadable or changing; see `ipfs-cluster-ctl folder history {name}`",

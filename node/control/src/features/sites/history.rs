@@ -13,7 +13,10 @@ use ipfs_cluster_protocol::{
 };
 
 use super::{SiteChange, Sites};
-use crate::{cluster::RequestError, features::versions};
+use crate::{
+    cluster::{ClusterError, RequestError},
+    features::versions,
+};
 
 fn not_yet(lack: &str) -> RequestError {
     let text = format!("{lack} yet: a peer is unreachable or has an older version");
@@ -88,11 +91,11 @@ impl Sites {
         self.set(SiteChange { rollback, ..change }).await
     }
 
-    async fn find_version(
+    pub(super) async fn find_version(
         &self,
         site: &Site,
         text: Option<&str>,
-    ) -> Result<Option<Version>, RequestError> {
+    ) -> Result<Option<Version>, ClusterError> {
         let (host, live) = (site.host.clone(), site.history.live);
         let text = text.map(|text| text.trim().to_owned());
         // After an earlier rollback, the versions in between were bad.
@@ -112,7 +115,7 @@ impl Sites {
                 _ => Ok(None),
             }
         };
-        Ok(self.0.read_state(read).await?)
+        self.0.read_state(read).await
     }
 }
 

@@ -455,11 +455,7 @@ impl Sites {
             let mut info = self.describe_row(site, faults);
             // A restored website has had no switch yet.
             if info.previous.is_none() && site.history.count > 1 {
-                let (host, live) = (site.host.clone(), site.history.live);
-                let older = self
-                    .0
-                    .read_state(move |state| query::newest_versions(state, &host, live, 1));
-                info.previous = older.await?.pop().map(|version| version.target);
+                info.previous = self.find_version(site, None).await?.map(|it| it.target);
             }
             match &site.preview {
                 None => described.push(info),
