@@ -31,7 +31,7 @@ use sha2::{Digest, Sha256};
 
 pub use self::{
     download::BlockBatches,
-    read::{Backup, export_of_backup, hash_file, read_manifest},
+    read::{Backup, export_of_backup, hash_file, list_backups, read_manifest},
     writer::{Conflict, Export, Finished, IncompletePins, Settings},
 };
 use super::partial_file::{PARTIAL_SUFFIX, PartialFile, replace_file, sync_parent};

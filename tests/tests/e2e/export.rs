@@ -467,6 +467,38 @@ fn restore_names_the_run_that_has_a_removed_pin() {
 }
 
 #[test]
+fn check_covers_older_runs() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let dir = temp.path().display();
+        let cid = add(peer, "name=photos", b"photos").await;
+        expect(peer, 0, &format!("backup --content {dir}"));
+        let mut runs = fs::read_dir(temp.path().join("backups")).unwrap();
+        let run = runs.next().unwrap().unwrap().path();
+        expect(peer, 0, "pin rm photos");
+        add(peer, "name=later", b"later").await;
+        expect(peer, 0, &format!("backup --content {dir}"));
+        let check = |code| expect(peer, code, &format!("backup --check {}", run.display()));
+        assert!(check(0).contains("The backup is complete"));
+
+        fs::remove_file(temp.path().join("content-000001.car")).unwrap();
+        expect(peer, 0, &format!("backup --content {dir}"));
+        let text = check(0);
+        assert!(text.contains(&format!("warning: {cid} photos")), "{text}");
+        assert!(text.contains("Other runs lack content of 1 pin"), "{text}");
+
+        fs::write(run.join("pins.ndjson"), "").unwrap();
+        let text = check(4);
+        assert!(text.contains("damaged in 1 other run"), "{text}");
+        let text = expect(peer, 1, &format!("restore --only-name photos {dir}"));
+        assert!(text.contains("is unreadable"), "{text}");
+        fs::remove_dir_all(run).unwrap();
+        expect(peer, 0, &format!("backup --check {dir}"));
+    });
+}
+
+#[test]
 fn expired_pin_returns_only_by_its_cid() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;

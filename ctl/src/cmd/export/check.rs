@@ -1,6 +1,9 @@
 //! `backup --check`: verifies a backup with content without a cluster.
 
-use std::path::Path;
+use std::{
+    collections::HashSet,
+    path::{Path, PathBuf},
+};
 
 use ipfs_cluster_ctl::files::{
     archives::{
@@ -8,8 +11,8 @@ use ipfs_cluster_ctl::files::{
         walk::{Subtree, Walk},
     },
     export::{
-        Backup, CONTENT, IncompletePins, MANIFEST, Manifest, ROOTS, archive_name, describe_content,
-        hash_file, list_archives, read_manifest,
+        Backup, CONTENT, ExportError, IncompletePins, MANIFEST, Manifest, ROOTS, archive_name,
+        describe_content, export_of_backup, hash_file, list_archives, list_backups, read_manifest,
     },
 };
 use ipfs_cluster_protocol::{api::error::truncate_for_error, units::format_size};
@@ -38,6 +41,54 @@ struct CheckReport {
     faults: Vec<String>,
     #[serde(flatten)]
     incomplete: IncompletePins,
+    other_runs: OtherRuns,
+}
+
+/// Result for the runs that the manifest does not name. Only they can bring back a removed pin.
+#[derive(Debug, Default, Serialize)]
+struct OtherRuns {
+    /// Runs whose list of pins or records is damaged.
+    damaged: Vec<PathBuf>,
+    /// Number of their pins that lack content. The cluster may never have had it, so this is no fault.
+    incomplete_pins: u64,
+}
+
+impl OtherRuns {
+    /// Prints and returns the problems. `walk` has checked the latest run.
+    async fn check(
+        export: &Path,
+        latest: &Backup,
+        archives: &Archives,
+        walk: &mut Walk,
+        known: &IncompletePins,
+    ) -> Result<Self, CommandError> {
+        let (mut found, mut incomplete) = (Self::default(), HashSet::new());
+        let bar = progress_bar("{spinner} checking the other runs, {pos} so far");
+        let runs = list_backups(export)?.into_iter();
+        for run in bar.wrap_iter(runs.filter(|run| *run != latest.dir)) {
+            let checked = async {
+                for line in Backup::open(&run)?.pins()? {
+                    let pin = line?.pin;
+                    if known.contains(&pin.cid) || incomplete.contains(&pin.cid) {
+                        continue;
+                    }
+                    if let Err(lack) = walk.check(archives, Subtree::of(&pin)).await {
+                        incomplete.insert(pin.cid);
+                        found.incomplete_pins += 1;
+                        let text = format!("{} {} of {}: {lack}", pin.cid, pin.name, run.display());
+                        bar.suspend(|| eprintln!("warning: {}", printable(&text)));
+                    }
+                }
+                Ok::<_, ExportError>(())
+            };
+            if let Err(error) = checked.await {
+                bar.suspend(|| eprintln!("damaged: {}", printable(&error.to_string())));
+                found.damaged.push(run);
+            }
+        }
+        bar.finish_and_clear();
+        Ok(found)
+    }
 }
 
 impl Text for CheckReport {
@@ -49,6 +100,14 @@ impl Text for CheckReport {
             (0, 0) if !self.is_latest => {
                 "The backup may lack the latest writes, because the peer had no quorum.".into()
             }
+            (0, 0) if !self.other_runs.damaged.is_empty() => format!(
+                "The latest run is complete, but the backup is damaged in {}.",
+                counted(self.other_runs.damaged.len() as u64, "other run")
+            ),
+            (0, 0) if self.other_runs.incomplete_pins > 0 => format!(
+                "The latest run is complete. Other runs lack content of {} that it does not have.",
+                counted(self.other_runs.incomplete_pins, "pin")
+            ),
             (0, 0) if !self.selection.is_empty() => format!(
                 "The selected pins are complete, and the backup has no others: {}",
                 printable(&truncate_for_error(&self.selection))
@@ -108,6 +167,8 @@ pub(in crate::cmd) async fn scan_content(
 
 impl CommandContext {
     pub(super) async fn check_export(&self, dir: &Path) -> Result<ExitReason, CommandError> {
+        let export = export_of_backup(dir).map(|(_, export)| export);
+        let dir = export.as_deref().unwrap_or(dir);
         let Some(manifest) = read_manifest(dir)? else {
             let cause = format_args!("no finished backup, because {MANIFEST} is missing");
             let hint = "check the path, or run `ipfs-cluster-ctl backup --content DIR` to its end";
@@ -128,6 +189,7 @@ impl CommandContext {
                 incomplete.add(&pin, &lack);
             }
         }
+        let other_runs = OtherRuns::check(dir, &backup, &archives, &mut walk, &incomplete).await?;
         let present = describe_content(dir)?;
         if present
             .iter()
@@ -148,10 +210,14 @@ impl CommandContext {
             bytes: present.iter().map(|archive| archive.bytes).sum(),
             faults,
             incomplete,
+            other_runs,
         };
         self.encoding.print(&report)?;
         remind_of_keys(&backup);
         match (report.faults.len(), report.incomplete.count) {
+            (0, 0) if !report.other_runs.damaged.is_empty() => eprintln!(
+                "next: replace the directories of these runs from another copy, or delete them"
+            ),
             (0, 0) if report.is_latest => return Ok(ExitReason::Success),
             (0, 0) => eprintln!("next: repeat the backup through a peer with a quorum"),
             (0, _) => eprintln!("next: repeat the backup, which names the cause for each pin"),

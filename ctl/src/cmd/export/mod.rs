@@ -156,7 +156,7 @@ impl CommandContext {
         }
         if report.incomplete.count > report.incomplete.unpinned {
             eprintln!(
-                "next: find the cause with `ipfs-cluster-ctl verify CID` and `pin explain CID`, and repeat the backup"
+                "next: find the cause with `ipfs-cluster-ctl verify CID` and `pin explain CID`, or unpin what is lost, and repeat the backup"
             );
         } else if report.incomplete.count > 0 {
             eprintln!("next: repeat the backup");

@@ -80,6 +80,17 @@ pub fn export_of_backup(dir: &Path) -> Option<(PathBuf, PathBuf)> {
     Some((dir.clone(), export.to_owned()))
 }
 
+/// Returns the directories in the `backups` of an export, the latest first.
+pub fn list_backups(export: &Path) -> Result<Vec<PathBuf>, FileError> {
+    let dir = export.join(BACKUPS);
+    let paths = fs::read_dir(&dir).and_then(|entries| entries.map(|it| Ok(it?.path())).collect());
+    let mut paths: Vec<PathBuf> = paths.map_err(|e| FileError::reading(&dir, e))?;
+    paths.retain(|path| path.is_dir());
+    // A name starts with the time.
+    paths.sort_by(|a, b| b.cmp(a));
+    Ok(paths)
+}
+
 /// Returns `None` if no run has finished in the directory.
 pub fn read_manifest(dir: &Path) -> Result<Option<Manifest>, ExportError> {
     #[derive(Deserialize)]

@@ -92,6 +92,11 @@ impl IncompletePins {
         }
     }
 
+    #[must_use]
+    pub fn contains(&self, cid: &Cid) -> bool {
+        self.cids.contains(&cid.to_bytes()[..])
+    }
+
     /// Returns the CIDs of the first pins.
     pub fn first_cids(&self) -> impl Iterator<Item = Cid> {
         self.listed.iter().map(|pin| pin.cid)
@@ -392,7 +397,7 @@ fn complete_roots(
 ) -> Result<impl Iterator<Item = Result<Cid, FileError>>, FileError> {
     let root = |pin: &Pin| {
         let Subtree { cid, depth } = Subtree::of(pin);
-        (depth == PinDepth::All && !incomplete.cids.contains(&cid.to_bytes()[..])).then_some(cid)
+        (depth == PinDepth::All && !incomplete.contains(&cid)).then_some(cid)
     };
     Ok((backup.pins()?).filter_map(move |line| line.map(|line| root(&line.pin)).transpose()))
 }

@@ -1,13 +1,12 @@
 //! Flags of `import` that select pins of exports.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
-    fs,
+    collections::{BTreeMap, HashSet},
     path::Path,
 };
 
 use ipfs_cluster_ctl::files::{
-    export::{BACKUPS, Backup},
+    export::{Backup, list_backups},
     pin_list::{Selection, is_stand_in},
 };
 use ipfs_cluster_protocol::{
@@ -158,7 +157,7 @@ fn print_notes(tenant: Option<&str>) {
     if let Some(name) = tenant {
         let name = printable(&shell_word(name));
         eprintln!(
-            "note: a missing tenant returns suspended; end this with `ipfs-cluster-ctl tenant set {name} --active`"
+            "note: if the cluster lacks this tenant, it returns suspended; end this with `ipfs-cluster-ctl tenant set {name} --active`"
         );
     }
 }
@@ -220,12 +219,9 @@ impl Wanted {
             ))
         };
         for export in exports {
-            let backups = export.dir.join(BACKUPS);
-            let runs = fs::read_dir(&backups).map_err(|_| unread = skip(&backups));
-            let runs = runs.into_iter().flatten().flatten().map(|run| run.path());
-            // The name of a run starts with its time.
-            for run in BTreeSet::from_iter(runs).into_iter().rev() {
-                if run == export.backup.dir || !run.is_dir() {
+            let runs = list_backups(&export.dir).map_err(|error| unread = skip(&error.path));
+            for run in runs.into_iter().flatten() {
+                if run == export.backup.dir {
                     continue;
                 }
                 bar.inc(1);
