@@ -136,7 +136,7 @@ impl CommandContext {
             && let Ok(newest) = self.client.folder_version(text, "latest").await
         {
             let version = format!("{text}@{}", newest.number);
-            eprintln!("note: the result covers only the newest version, {version}");
+            eprintln!("note: the result covers only the newest version of this folder, {version}");
             return self.cid(&warn_if_incomplete(text, newest).target).await;
         }
         self.cid(text).await

@@ -331,6 +331,9 @@ pub(crate) fn drain_progress(peer: &RepairPeer) -> String {
     }
     if peer.no_target > 0 {
         let _ = write!(out, "; {} cannot move", format_count(peer.no_target));
+        if peer.obstacle.is_empty() {
+            out.push_str(", because no further peer can take them");
+        }
     }
     out
 }

@@ -78,7 +78,10 @@ fn unique_name_stands_for_its_cid() {
         run(peer, 0, &format!("folder save {} docs", dir.display()));
         let newest = run(peer, 0, "pin ls -q docs@2");
         for command in ["status", "recover", "pin ls", "pin explain"] {
-            let texts = ["only the newest version, docs@2", newest.trim()];
+            let texts = [
+                "only the newest version of this folder, docs@2",
+                newest.trim(),
+            ];
             assert_prints(peer, 0, &format!("{command} docs"), &texts);
         }
         assert_prints(peer, 0, "verify docs", &["docs@2", "Whole: 1 copy"]);

@@ -531,6 +531,9 @@ impl Detector<'_> {
             let mut hint = causes::place_stuck_pins();
             if self.has_lost_pins() {
                 hint = format!("{}; otherwise {hint}", causes::REPAIR_BLOCKS);
+            } else if situation.counts.iter().any(|it| it.classes.lost > 0) {
+                hint =
+                    format!("first bring back the lost pins, which may be among them; then {hint}");
             }
             let cause = Finding::new(message, hint);
             self.add_general(ProblemCode::NoTarget, Severity::Warning, cause);

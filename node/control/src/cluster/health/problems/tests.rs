@@ -233,6 +233,23 @@ fn unknown_state_is_never_ok() {
 }
 
 #[test]
+fn step_for_stuck_pins_begins_with_the_lost_ones() {
+    let found = problems(|s| {
+        let classes = PinClasses {
+            unavailable: 1,
+            lost: 1,
+            ..PinClasses::default()
+        };
+        s.counts = counts(classes, &[]);
+        s.repair.as_mut().unwrap().stuck = 1;
+    });
+    assert!(
+        found[1].contains("first bring back the lost pins"),
+        "{found:?}"
+    );
+}
+
+#[test]
 fn lost_pins_are_critical_and_named() {
     let found = problems(|s| {
         let classes = PinClasses {
