@@ -103,7 +103,8 @@ impl CommandContext {
 
     /// Returns a selected pin of which no peer has a copy, or a root whose shards lack copies.
     async fn pin_without_copy(&self, selection: &VerifySelection) -> Result<Option<Cid>, Error> {
-        let deadline = Instant::now() + STATUS_DELAY_MAX;
+        // All pins share one wait.
+        let deadline = &mut None;
         let select = async |replicas| {
             let (mut conditions, mut query) = (selection.pin_conditions(), Query::default());
             conditions.replicas = replicas;
@@ -141,7 +142,7 @@ impl CommandContext {
     async fn first_without_copy(
         &self,
         pins: impl Stream<Item = Result<GlobalPinInfo, Error>>,
-        deadline: Instant,
+        deadline: &mut Option<Instant>,
     ) -> Result<Option<Cid>, Error> {
         let mut pins = Box::pin(pins);
         while let Some(pin) = pins.try_next().await? {
@@ -153,7 +154,13 @@ impl CommandContext {
         Ok(None)
     }
 
-    async fn stays_without_copy(&self, cid: Cid, deadline: Instant) -> Result<bool, Error> {
+    async fn stays_without_copy(
+        &self,
+        cid: Cid,
+        deadline: &mut Option<Instant>,
+    ) -> Result<bool, Error> {
+        let mut may_wait =
+            || Instant::now() < *deadline.get_or_insert(Instant::now() + STATUS_DELAY_MAX);
         loop {
             let found = match self.client.explain(cid).await {
                 // It was unpinned in the meantime.
@@ -164,7 +171,7 @@ impl CommandContext {
             match found.class {
                 Some(ReplicaClass::Replicated) => return Ok(false),
                 _ if is_plain && found.replicas > 0 => return Ok(false),
-                None | Some(ReplicaClass::Pending) if Instant::now() < deadline => {
+                None | Some(ReplicaClass::Pending) if may_wait() => {
                     sleep(4 * FIRST_INTERVAL).await;
                 }
                 _ => return Ok(true),
