@@ -169,9 +169,15 @@ pub fn store_backup(
     let name = format!("{}-{hash}", time_text().replace(':', ""));
     let dir = export.join(BACKUPS).join(name);
     let failed = |e| FileError::writing(&dir, e);
-    fs::create_dir_all(&dir).map_err(failed)?;
-    pins.finish(&dir.join(PINS)).map_err(failed)?;
-    write_file(&dir.join(RECORDS), text.as_bytes())?;
+    // The same backup may be stored again within a second.
+    let new = match dir.exists() {
+        true => dir.clone(),
+        false => dir.with_file_name(PARTIAL_SUFFIX),
+    };
+    fs::create_dir_all(&new).map_err(failed)?;
+    pins.finish(&new.join(PINS)).map_err(failed)?;
+    write_file(&new.join(RECORDS), text.as_bytes())?;
+    fs::rename(&new, &dir).map_err(failed)?;
     sync_parent(&dir).map_err(failed)?;
     Ok(dir)
 }

@@ -479,7 +479,14 @@ fn check_covers_older_runs() {
         expect(peer, 0, "pin rm photos");
         add(peer, "name=later", b"later").await;
         expect(peer, 0, &format!("backup --content {dir}"));
-        let check = |code| expect(peer, code, &format!("backup --check {}", run.display()));
+        let text = expect(peer, 1, &format!("backup --check {}", run.display()));
+        assert!(text.contains("check all runs"), "{text}");
+        // Neither an interrupted run nor the directory of a file server is a run.
+        for name in [".partial", "@eaDir"] {
+            fs::create_dir(run.with_file_name(name)).unwrap();
+        }
+        fs::write(run.with_file_name(".partial").join("pins.ndjson"), "").unwrap();
+        let check = |code| expect(peer, code, &format!("backup --check {dir}"));
         assert!(check(0).contains("The backup is complete"));
 
         fs::remove_file(temp.path().join("content-000001.car")).unwrap();
@@ -490,11 +497,14 @@ fn check_covers_older_runs() {
 
         fs::write(run.join("pins.ndjson"), "").unwrap();
         let text = check(4);
-        assert!(text.contains("damaged in 1 other run"), "{text}");
+        assert!(text.contains("unreadable in 1 other run"), "{text}");
         let text = expect(peer, 1, &format!("restore --only-name photos {dir}"));
         assert!(text.contains("is unreadable"), "{text}");
         fs::remove_dir_all(run).unwrap();
-        expect(peer, 0, &format!("backup --check {dir}"));
+        add(peer, "name=last", b"last").await;
+        expect(peer, 0, &format!("backup --content {dir}"));
+        assert!(!temp.path().join("backups/.partial").exists());
+        assert!(check(0).contains("The backup is complete"));
     });
 }
 

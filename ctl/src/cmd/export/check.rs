@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashSet,
+    fmt::Write as _,
     path::{Path, PathBuf},
 };
 
@@ -11,8 +12,9 @@ use ipfs_cluster_ctl::files::{
         walk::{Subtree, Walk},
     },
     export::{
-        Backup, CONTENT, ExportError, IncompletePins, MANIFEST, Manifest, ROOTS, archive_name,
-        describe_content, export_of_backup, hash_file, list_archives, list_backups, read_manifest,
+        BACKUPS, Backup, CONTENT, ExportError, IncompletePins, MANIFEST, Manifest, ROOTS,
+        archive_name, describe_content, export_of_backup, hash_file, list_archives, list_backups,
+        read_manifest,
     },
 };
 use ipfs_cluster_protocol::{api::error::truncate_for_error, units::format_size};
@@ -22,7 +24,7 @@ use super::{errors::read_error, remind_of_keys};
 use crate::{
     cmd::{CommandContext, status::progress_bar},
     exit::{CommandError, ExitReason},
-    output::{Text, report_failure, table::printable, units::counted},
+    output::{Text, advice::shell_word, report_failure, table::printable, units::counted},
 };
 
 /// Result of a check.
@@ -49,7 +51,7 @@ struct CheckReport {
 struct OtherRuns {
     /// Runs whose list of pins or records is damaged.
     damaged: Vec<PathBuf>,
-    /// Number of their pins that lack content. The cluster may never have had it, so this is no fault.
+    /// Number of their pins that lack content. The cluster may never have had it, so this is not a fault.
     incomplete_pins: u64,
 }
 
@@ -91,27 +93,42 @@ impl OtherRuns {
     }
 }
 
+impl Text for OtherRuns {
+    fn text(&self) -> String {
+        let mut text = String::new();
+        if let runs @ 1.. = self.damaged.len() as u64 {
+            let _ = writeln!(
+                text,
+                "The backup is damaged or unreadable in {}.",
+                counted(runs, "other run")
+            );
+        }
+        if let pins @ 1.. = self.incomplete_pins {
+            let _ = writeln!(
+                text,
+                "Other runs lack content of {} that the latest one does not have.",
+                counted(pins, "pin")
+            );
+        }
+        text
+    }
+}
+
 impl Text for CheckReport {
     fn text(&self) -> String {
         let [pins, incomplete] = [self.pins, self.incomplete.count].map(|n| counted(n, "pin"));
         let archives = counted(self.archives as u64, "archive");
         let (index, bytes) = (self.index, format_size(self.bytes));
+        let others = self.other_runs.text();
         let verdict = match (self.incomplete.count, self.faults.len()) {
             (0, 0) if !self.is_latest => {
                 "The backup may lack the latest writes, because the peer had no quorum.".into()
             }
-            (0, 0) if !self.other_runs.damaged.is_empty() => format!(
-                "The latest run is complete, but the backup is damaged in {}.",
-                counted(self.other_runs.damaged.len() as u64, "other run")
-            ),
-            (0, 0) if self.other_runs.incomplete_pins > 0 => format!(
-                "The latest run is complete. Other runs lack content of {} that it does not have.",
-                counted(self.other_runs.incomplete_pins, "pin")
-            ),
             (0, 0) if !self.selection.is_empty() => format!(
                 "The selected pins are complete, and the backup has no others: {}",
                 printable(&truncate_for_error(&self.selection))
             ),
+            (0, 0) if !others.is_empty() => "The latest run is complete.".into(),
             (0, 0) => "The backup is complete: each block of each pin has the right hash.".into(),
             (0, faults) => format!(
                 "The backup is damaged in {}.",
@@ -120,7 +137,7 @@ impl Text for CheckReport {
             _ => format!("The backup is incomplete: it lacks content of {incomplete}."),
         };
         let time = printable(&self.time);
-        format!("{pins} as of {time} (index {index}), in {archives} ({bytes})\n{verdict}\n")
+        format!("{pins} as of {time} (index {index}), in {archives} ({bytes})\n{verdict}\n{others}")
     }
 }
 
@@ -167,8 +184,11 @@ pub(in crate::cmd) async fn scan_content(
 
 impl CommandContext {
     pub(super) async fn check_export(&self, dir: &Path) -> Result<ExitReason, CommandError> {
-        let export = export_of_backup(dir).map(|(_, export)| export);
-        let dir = export.as_deref().unwrap_or(dir);
+        if let Some((_, export)) = export_of_backup(dir) {
+            let export = printable(&shell_word(export.display()));
+            let hint = format!("check all runs: ipfs-cluster-ctl backup --check {export}");
+            return Err(read_error(dir, "this is only one run of a backup").with_hint(hint));
+        }
         let Some(manifest) = read_manifest(dir)? else {
             let cause = format_args!("no finished backup, because {MANIFEST} is missing");
             let hint = "check the path, or run `ipfs-cluster-ctl backup --content DIR` to its end";
@@ -214,14 +234,18 @@ impl CommandContext {
         };
         self.encoding.print(&report)?;
         remind_of_keys(&backup);
+        let has_damaged_runs = !report.other_runs.damaged.is_empty();
         match (report.faults.len(), report.incomplete.count) {
-            (0, 0) if !report.other_runs.damaged.is_empty() => eprintln!(
-                "next: replace the directories of these runs from another copy, or delete them"
-            ),
+            (0, 0) if report.is_latest && has_damaged_runs => {}
             (0, 0) if report.is_latest => return Ok(ExitReason::Success),
             (0, 0) => eprintln!("next: repeat the backup through a peer with a quorum"),
             (0, _) => eprintln!("next: repeat the backup, which names the cause for each pin"),
             _ => eprintln!("next: if the cluster still runs, repeat the backup with --repair"),
+        }
+        if has_damaged_runs {
+            eprintln!(
+                "next: check the permissions of the damaged runs, or replace them from another copy; otherwise move them out of `{BACKUPS}`"
+            );
         }
         Ok(ExitReason::ProblemFound)
     }

@@ -85,8 +85,17 @@ pub fn list_backups(export: &Path) -> Result<Vec<PathBuf>, FileError> {
     let dir = export.join(BACKUPS);
     let paths = fs::read_dir(&dir).and_then(|entries| entries.map(|it| Ok(it?.path())).collect());
     let mut paths: Vec<PathBuf> = paths.map_err(|e| FileError::reading(&dir, e))?;
-    paths.retain(|path| path.is_dir());
-    // A name starts with the time.
+    // A name starts with the time, unless the user has changed it.
+    paths.retain(|path| {
+        match path
+            .file_name()
+            .and_then(|name| name.as_encoded_bytes().first())
+        {
+            Some(b'.') => false,
+            Some(b'0'..=b'9') => path.is_dir(),
+            _ => path.join(PINS).is_file(),
+        }
+    });
     paths.sort_by(|a, b| b.cmp(a));
     Ok(paths)
 }
