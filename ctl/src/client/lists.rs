@@ -51,10 +51,14 @@ impl Client {
         list: &str,
         query: &Query,
     ) -> Result<ListPage<T>, Error> {
+        let query = query.to_string();
         let path = format!("{list}?{query}");
         let response = self.send(Method::GET, &path, empty_body()).await?;
-        // Older peers and Go IPFS Cluster ignore the conditions and return all pins.
-        let Some(cursor) = response.header(CURSOR_HEADER) else {
+        // Older peers and Go IPFS Cluster ignore the conditions and return all pins. No peer has a cursor for an empty query.
+        let Some(cursor) = response
+            .header(CURSOR_HEADER)
+            .or(query.is_empty().then_some(""))
+        else {
             return Err(Error::Api {
                 code: 404,
                 message: "failed to select pins: the peer has an older version".to_owned(),

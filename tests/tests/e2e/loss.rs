@@ -3,6 +3,9 @@
 
 use std::{fs, time::Duration};
 
+use futures::StreamExt;
+use ipfs_cluster_ctl::client::{Client, Target};
+use ipfs_cluster_protocol::api::query::Query;
 use ipfs_cluster_tests::{
     Cluster, Peer, Setup, blocks, corrupt::flip_stored_bit, http, random_bytes, stubs, wait_until,
 };
@@ -162,6 +165,10 @@ fn verification_fails_while_one_pin_has_no_copy() {
             assert!(code == 4 && note.contains(&missing), "{code} {note}");
         }
         assert_eq!(peer.ctl(&["verify", &whole]).0, 0);
+        // The command reads this list while a starting peer cannot select by class.
+        let client = Client::new(vec![Target::parse(&peer.addresses().rest[0]).unwrap()]).unwrap();
+        let all = client.select_statuses(&Query::default()).await.unwrap();
+        assert_eq!((all.pins.count().await, all.cursor), (2, None));
     });
 }
 
