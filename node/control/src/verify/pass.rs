@@ -54,6 +54,8 @@ pub(super) const SCHEDULED_REST: u32 = 7;
 const PAUSE_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after an error of the state or the IPFS node.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Age up to which a pass waits for the copy of a pin. The tracker pins an upload a moment after its response.
+const NEW_PIN_AGE: Duration = Duration::from_secs(5);
 /// Number of attempts for a copy. A pass does not count those during an outage of the IPFS node.
 pub(super) const ATTEMPTS_MAX: u32 = 3;
 
@@ -264,9 +266,14 @@ impl Run<'_> {
             Selected::Unlisted(pin, cause) => return (pin, Examined::Unread(cause), after),
         };
         self.rate.wait().await;
-        let mut attempts = 0;
+        let age = Duration::from_millis(wall_clock().ms_since(pin.submitted_at));
+        let (mut attempts, new_until) = (0, Instant::now() + NEW_PIN_AGE.saturating_sub(age));
         loop {
             let error = match self.examine_copy(pin.seq).await {
+                Ok(Examined::Pending) if Instant::now() < new_until => {
+                    sleep(NEW_PIN_AGE / 25).await;
+                    continue;
+                }
                 Ok(examined) => return (pin, examined, after),
                 Err(error) => error,
             };
