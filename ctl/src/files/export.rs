@@ -4,6 +4,7 @@
 //! content-000001.car         blocks, without roots; never changed
 //! roots-000001.car           roots of the complete recursive pins, without blocks
 //! backups/NAME/pins.ndjson   backup of each run that found a change, with pins.ndjson.records
+//! backups/NAME/complete      empty; exists once the archives have had all content of that backup
 //! manifest.json              description of the latest finished run
 //! ```
 //!
@@ -39,6 +40,7 @@ use crate::client::Error;
 
 pub const PINS: &str = "pins.ndjson";
 pub const RECORDS: &str = "pins.ndjson.records";
+const COMPLETE: &str = "complete";
 /// Maximum number of incomplete pins in the manifest.
 pub const LISTED_PINS_MAX: usize = 10_000;
 pub const MANIFEST: &str = "manifest.json";

@@ -491,9 +491,15 @@ fn check_covers_older_runs() {
 
         fs::remove_file(temp.path().join("content-000001.car")).unwrap();
         expect(peer, 0, &format!("backup --content {dir}"));
+        assert!(check(4).contains("the run has lost content of 1 pin"));
+        fs::remove_file(run.join("complete")).unwrap();
         let text = check(0);
         assert!(text.contains(&format!("warning: {cid} photos")), "{text}");
         assert!(text.contains("Other runs lack content of 1 pin"), "{text}");
+
+        let records = run.join("pins.ndjson.records");
+        fs::write(&records, fs::read_to_string(&records).unwrap() + "\n").unwrap();
+        assert!(check(4).contains("pins.ndjson.records: the file was cut off"));
 
         fs::write(run.join("pins.ndjson"), "").unwrap();
         let text = check(4);

@@ -49,9 +49,9 @@ struct CheckReport {
 /// Result for the runs that the manifest does not name. Only they can bring back a removed pin.
 #[derive(Debug, Default, Serialize)]
 struct OtherRuns {
-    /// Runs whose list of pins or records is damaged.
+    /// Runs whose list of pins or records is damaged, or that have lost content.
     damaged: Vec<PathBuf>,
-    /// Number of their pins that lack content. The cluster may never have had it, so this is not a fault.
+    /// Number of their pins that lack content. Unless the run was complete, the cluster may never have had it.
     incomplete_pins: u64,
 }
 
@@ -69,25 +69,37 @@ impl OtherRuns {
         let runs = list_backups(export)?.into_iter();
         for run in bar.wrap_iter(runs.filter(|run| *run != latest.dir)) {
             let checked = async {
-                for line in Backup::open(&run)?.pins()? {
+                let (backup, mut lacking) = (Backup::open_unchanged(&run)?, 0);
+                for line in backup.pins()? {
                     let pin = line?.pin;
-                    if known.contains(&pin.cid) || incomplete.contains(&pin.cid) {
+                    if known.contains(&pin.cid) {
                         continue;
                     }
-                    if let Err(lack) = walk.check(archives, Subtree::of(&pin)).await {
+                    if !incomplete.contains(&pin.cid) {
+                        let Err(lack) = walk.check(archives, Subtree::of(&pin)).await else {
+                            continue;
+                        };
                         incomplete.insert(pin.cid);
-                        found.incomplete_pins += 1;
                         let text = format!("{} {} of {}: {lack}", pin.cid, pin.name, run.display());
                         bar.suspend(|| eprintln!("warning: {}", printable(&text)));
                     }
+                    lacking += 1;
                 }
-                Ok::<_, ExportError>(())
+                Ok::<_, ExportError>(if backup.was_complete() { lacking } else { 0 })
             };
-            if let Err(error) = checked.await {
-                bar.suspend(|| eprintln!("damaged: {}", printable(&error.to_string())));
-                found.damaged.push(run);
-            }
+            let fault = match checked.await {
+                Ok(0) => continue,
+                Ok(lost) => format!(
+                    "{}: the run has lost content of {}",
+                    run.display(),
+                    counted(lost, "pin")
+                ),
+                Err(error) => error.to_string(),
+            };
+            bar.suspend(|| eprintln!("damaged: {}", printable(&fault)));
+            found.damaged.push(run);
         }
+        found.incomplete_pins = incomplete.len() as u64;
         bar.finish_and_clear();
         Ok(found)
     }
@@ -104,9 +116,13 @@ impl Text for OtherRuns {
             );
         }
         if let pins @ 1.. = self.incomplete_pins {
+            let cause = match self.damaged.is_empty() {
+                true => " An interrupted or incomplete run never had it.",
+                false => "",
+            };
             let _ = writeln!(
                 text,
-                "Other runs lack content of {} that the latest one does not have.",
+                "Other runs lack content of {} that the latest one does not have.{cause}",
                 counted(pins, "pin")
             );
         }
@@ -125,7 +141,7 @@ impl Text for CheckReport {
                 "The backup may lack the latest writes, because the peer had no quorum.".into()
             }
             (0, 0) if !self.selection.is_empty() => format!(
-                "The selected pins are complete, and the backup has no others: {}",
+                "The selected pins are complete, and the latest run has no others: {}",
                 printable(&truncate_for_error(&self.selection))
             ),
             (0, 0) if !others.is_empty() => "The latest run is complete.".into(),
@@ -244,7 +260,7 @@ impl CommandContext {
         }
         if has_damaged_runs {
             eprintln!(
-                "next: check the permissions of the damaged runs, or replace them from another copy; otherwise move them out of `{BACKUPS}`"
+                "next: check the permissions of the damaged runs, or get their files and archives from another copy; otherwise move the runs out of `{BACKUPS}`"
             );
         }
         Ok(ExitReason::ProblemFound)

@@ -14,7 +14,7 @@ use ipfs_cluster_protocol::{
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use super::{BACKUPS, ExportError, FORMAT, FileError, MANIFEST, Manifest, PINS, RECORDS};
+use super::{BACKUPS, COMPLETE, ExportError, FORMAT, FileError, MANIFEST, Manifest, PINS, RECORDS};
 
 const MANIFEST_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const RECORDS_BYTES_MAX: u64 = 1024 * 1024 * 1024;
@@ -50,6 +50,25 @@ impl Backup {
             records,
             records_sha256: hex::encode(Sha256::digest(text)),
         })
+    }
+
+    /// Like [`Self::open`], and also fails if the records differ from the hash in the name of the directory.
+    pub fn open_unchanged(dir: &Path) -> Result<Self, ExportError> {
+        let backup = Self::open(dir)?;
+        let name = dir.file_name().unwrap_or_default().to_string_lossy();
+        let is_hash = |text: &&str| hex::decode(text).is_ok_and(|hash| hash.len() == 4);
+        match name.split_once("Z-").map(|(_, hash)| hash).filter(is_hash) {
+            Some(hash) if !backup.records_sha256.starts_with(hash) => {
+                Err(damaged(&dir.join(RECORDS), CHANGED))
+            }
+            _ => Ok(backup),
+        }
+    }
+
+    /// Returns whether the archives are known to have had all content of the pins.
+    #[must_use]
+    pub fn was_complete(&self) -> bool {
+        self.dir.join(COMPLETE).exists()
     }
 
     pub fn pins(
@@ -93,7 +112,12 @@ pub fn list_backups(export: &Path) -> Result<Vec<PathBuf>, FileError> {
         {
             Some(b'.') => false,
             Some(b'0'..=b'9') => path.is_dir(),
-            _ => path.join(PINS).is_file(),
+            _ => {
+                path.is_dir()
+                    && [PINS, RECORDS]
+                        .iter()
+                        .any(|file| path.join(file).try_exists().unwrap_or(true))
+            }
         }
     });
     paths.sort_by(|a, b| b.cmp(a));

@@ -205,6 +205,9 @@ impl Export {
             incomplete_pins: incomplete.count,
             incomplete: incomplete.listed.clone(),
         };
+        if incomplete.count == 0 {
+            super::write_file(&backup.dir.join(super::COMPLETE), b"")?;
+        }
         manifest.write(&self.dir)?;
         Ok(Finished {
             manifest,
