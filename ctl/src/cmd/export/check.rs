@@ -75,11 +75,13 @@ impl OtherRuns {
                     if known.contains(&pin.cid) {
                         continue;
                     }
-                    if !incomplete.contains(&pin.cid) {
-                        let Err(lack) = walk.check(archives, Subtree::of(&pin)).await else {
+                    let root = Subtree::of(&pin);
+                    let key = (root.cid, root.depth as u8);
+                    if !incomplete.contains(&key) {
+                        let Err(lack) = walk.check(archives, root).await else {
                             continue;
                         };
-                        incomplete.insert(pin.cid);
+                        incomplete.insert(key);
                         let text = format!("{} {} of {}: {lack}", pin.cid, pin.name, run.display());
                         bar.suspend(|| eprintln!("warning: {}", printable(&text)));
                     }
@@ -117,7 +119,7 @@ impl Text for OtherRuns {
         }
         if let pins @ 1.. = self.incomplete_pins {
             let cause = match self.damaged.is_empty() {
-                true => " An interrupted or incomplete run never had it.",
+                true => " An interrupted or incomplete run may never have had it.",
                 false => "",
             };
             let _ = writeln!(
@@ -260,7 +262,9 @@ impl CommandContext {
         }
         if has_damaged_runs {
             eprintln!(
-                "next: check the permissions of the damaged runs, or get their files and archives from another copy; otherwise move the runs out of `{BACKUPS}`"
+                "next: for a damaged list, check its permissions, get it from another copy, or move its run out of `{BACKUPS}`\n\
+                 next: for lost content, get its archive from another copy, or use `ipfs-cluster-ctl trash restore` and repeat the backup; \
+                 to accept the loss, delete the file `complete` of its runs"
             );
         }
         Ok(ExitReason::ProblemFound)
