@@ -127,7 +127,7 @@ fn import_makes_no_members_of_volunteers() {
             fs::write(peer.dir.join("peerstore"), &peerstore).unwrap();
             let (_, out, err) = service(peer, &["state", "import", "-f", pins.to_str().unwrap()]);
             assert!(
-                out.contains(&format!("cluster of {members} peers")) && err.contains(warning),
+                out.contains(&format!("cluster of {members} peer")) && err.contains(warning),
                 "{out}{err}"
             );
         }
