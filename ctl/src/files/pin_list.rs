@@ -28,6 +28,14 @@ pub fn is_stand_in(claim: &ClaimInfo) -> bool {
     claim.owner.kind == "backup"
 }
 
+/// Keeps only the stand-ins. A folder would not end one that has the name of a tree with the same root.
+fn keep_stand_ins(saved: &mut Vec<ClaimInfo>, is_wanted: impl Fn(&ClaimInfo) -> bool) {
+    saved.retain(|claim| is_stand_in(claim) && is_wanted(claim));
+    for claim in saved.iter_mut().filter(|claim| claim.name == TREE_NAME) {
+        claim.name.clear();
+    }
+}
+
 /// Returns the claim of the operator that keeps a pin as long as all of these claims, with its mode and its copies.
 fn as_one_claim(claims: Vec<ClaimInfo>, pin: &Pin) -> Option<ClaimInfo> {
     let mut claim = claims.into_iter().rev().max_by_key(|claim| {
@@ -114,7 +122,7 @@ impl Selection {
         if let Some(tenant) = &self.tenant {
             if is_version || selected.is_some() {
                 let saved = &mut pin.claims.as_mut()?.saved;
-                saved.retain(|claim| is_version && is_stand_in(claim));
+                keep_stand_ins(saved, |_| is_version);
                 for mut claim in selected.into_iter().flatten() {
                     // Any restored version would end a stand-in. Only a stand-in keeps the root of a tree unpublished.
                     if is_stand_in(&claim) && (is_version || claim.name != TREE_NAME) {
@@ -134,7 +142,7 @@ impl Selection {
             && is_version
         {
             let saved = &mut claims.saved;
-            saved.retain(|claim| is_stand_in(claim) && claim.owner.tenant.is_none());
+            keep_stand_ins(saved, |claim| claim.owner.tenant.is_none());
             saved.splice(..0, own);
             claims.owners = saved.iter().map(|claim| claim.owner.clone()).collect();
             claims.count = saved.len() as u64;

@@ -512,6 +512,38 @@ fn tenants_have_their_own_trees_within_their_quotas() {
 }
 
 #[test]
+fn restored_root_of_a_tenant_outlasts_a_folder_with_the_same_content() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "--max-size 1MB");
+        std::fs::create_dir(peer.dir.join("data")).unwrap();
+        std::fs::write(peer.dir.join("data/log"), "text").unwrap();
+        alice.ctl(peer, "folder save data photos");
+        alice.ctl(peer, "files restore photos@1");
+        operator.ctl(peer, "backup --content copy");
+        let copy = peer.dir.join("copy");
+        for (names, pins) in [(&["ipfs-files", "photos"][..], 1), (&["photos"], 0)] {
+            let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+            let peer = &cluster.peers[0];
+            let alice = operator.tenant(peer, "alice", "--max-size 1MB");
+            for name in names {
+                let restore = format!(
+                    "--tenant alice restore --only-name {name} {}",
+                    copy.display()
+                );
+                operator.ctl(peer, &restore);
+            }
+            alice.ctl(peer, "folder rm photos");
+            let left = operator
+                .get(peer, "/allocations?consistency=linearizable")
+                .await;
+            assert_eq!(left.len(), pins, "{left:?}");
+        }
+    });
+}
+
+#[test]
 fn removal_frees_the_quota_for_the_next_write() {
     run_test(async {
         let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;

@@ -728,6 +728,34 @@ fn further_copies_from_a_restore_end_with_their_versions() {
 }
 
 #[test]
+fn restored_versions_keep_their_own_factors() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[0];
+        // Two versions have the root of the pin.
+        for text in ["a", "b", "a"] {
+            write(peer, "data/log", text);
+            save(&operator, peer, "--replication 1 ");
+        }
+        operator.ctl(peer, "add -r --name wide --replication 2 data");
+        operator.ctl(peer, "backup --content copy");
+        for command in [
+            "pin rm wide",
+            "folder rm photos",
+            "restore copy",
+            "pin rm wide",
+        ] {
+            operator.ctl(peer, command);
+        }
+        let pins = operator
+            .get(peer, "/allocations?consistency=linearizable")
+            .await;
+        let factors = Vec::from_iter(pins.iter().map(|pin| &pin["replication_factor_min"]));
+        assert_eq!(factors, [1, 1]);
+    });
+}
+
+#[test]
 fn selection_of_a_backup_separates_the_owners_of_one_root() {
     run_test(async {
         let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;

@@ -75,35 +75,47 @@ impl CommandContext<'_> {
         name: Option<&str>,
         tenant: Option<&str>,
     ) -> Result<(), StoreError> {
-        match self.claim_like_pin(owner, cid, name, tenant)? {
+        match self.claim_like_pin(owner, cid, name, tenant, false)? {
             Some(change) => self.change_claims(cid, change),
             None => Ok(()),
         }
     }
 
     /// Returns the change for [`Self::claim_pinned`]. It ends the claims that stand in for the owner.
+    /// A restored version takes only the needs of the saved records, because those of other owners end with their claims.
     pub(super) fn claim_like_pin(
         &self,
         owner: Owner,
         cid: &Cid,
         name: Option<&str>,
         tenant: Option<&str>,
+        is_restored: bool,
     ) -> Result<Option<ClaimChange>, StoreError> {
         let Some((seq, mut row)) = self.live_row(cid)? else {
             return Ok(None);
         };
-        let stand_ins = query::tenants::stand_ins(self.tx, tenant, seq)?;
-        if let Some(tenant) = tenant {
+        let mut stand_ins = query::tenants::stand_ins(self.tx, tenant, seq)?;
+        let mut saved = None;
+        if self.has_trash() {
+            if is_restored {
+                let records = query::lasting_records(self.tx, tenant, seq)?;
+                saved = query::shared_needs(stand_ins.iter().chain(&records))
+                    .filter(|saved| saved.mode == row.spec.mode);
+            }
+            // No other version keeps the root of a tree.
+            if matches!(owner, Owner::Version(..)) && owner.tree().is_none() {
+                stand_ins.retain(|claim| !claim.is_for_tree());
+            }
+        }
+        if let Some(saved) = saved {
+            row.spec = saved;
+        } else if let Some(tenant) = tenant {
             let own = store::with_prefix(
                 self.tx,
                 &store::payer_prefix(seq, tenant),
                 TENANT_REQUESTS_PER_PIN_MAX,
             )?;
-            let own = own
-                .iter()
-                .map(Claim::shared_spec)
-                .reduce(|all, spec| all.raised_to(&spec));
-            row.spec = own.unwrap_or(row.spec);
+            row.spec = query::shared_needs(&own).unwrap_or(row.spec);
         } else if self.has_trash()
             && let Some(own) = row.operator_spec().filter(|own| own.mode == row.spec.mode)
             && store::get(self.tx, seq, &Owner::Backup)?.is_none()
@@ -122,15 +134,14 @@ impl CommandContext<'_> {
         spec.metadata.retain(|key, _| key == RULES_KEY);
         if matches!(&owner, Owner::Version(key, _) if split_key(key).is_some())
             && let Some(stand_in) = stand_ins.first()
-            && let Some(saved) = store::get(self.tx, seq, stand_in)?
         {
-            take_metadata(&mut spec, &saved.spec);
+            take_metadata(&mut spec, &stand_in.spec);
         }
         if spec.check_restored_limits().is_err() {
             spec.name.clear();
         }
         Ok(Some(ClaimChange::new(
-            stand_ins,
+            stand_ins.into_iter().map(|claim| claim.owner),
             [Claim::new(owner, spec).paid_by(tenant)],
         )))
     }

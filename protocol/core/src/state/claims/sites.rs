@@ -159,7 +159,7 @@ impl CommandContext<'_> {
                 self.new_version(&mut site, number, deployment)?
             }
         };
-        self.claim_version(&version, deployment.site())?;
+        self.claim_version(&version, deployment.site(), deployment.number.is_some())?;
         let note = (site.history.live != number).then(|| format!("version {number}"));
         if let Some(options) = &deployment.folder {
             self.replace_newest(&mut site, &version, options, deployment.number.is_some())?;
@@ -255,7 +255,12 @@ impl CommandContext<'_> {
     }
 
     /// Gives a version the claim of its upload to `site`, or else one with the present factors of the pin.
-    fn claim_version(&mut self, version: &Version, site: &str) -> Result<(), StoreError> {
+    fn claim_version(
+        &mut self,
+        version: &Version,
+        site: &str,
+        is_restored: bool,
+    ) -> Result<(), StoreError> {
         let Some(cid) = target_root(&version.target) else {
             return Ok(());
         };
@@ -263,7 +268,7 @@ impl CommandContext<'_> {
         let tenant = version.tenant.as_deref();
         let Some(upload) = self.claim(&cid, &Owner::Deployment(site.to_owned()))? else {
             let Some(mut change) =
-                self.claim_like_pin(owner, &cid, Some(label(&version.host)), tenant)?
+                self.claim_like_pin(owner, &cid, Some(label(&version.host)), tenant, is_restored)?
             else {
                 return Ok(());
             };
@@ -455,13 +460,15 @@ impl CommandContext<'_> {
             site.history.last = site.history.last.max(*number);
         }
         change.apply(&mut self.effects.records, self.tx, self.log_time)?;
-        if let Some(cid) = target_root(&version.target) {
-            self.claim_pinned(
-                Owner::Version(host.clone(), *number),
-                &cid,
-                Some(label(host)),
-                site.tenant.as_deref(),
-            )?;
+        let (owner, tenant) = (
+            Owner::Version(host.clone(), *number),
+            site.tenant.as_deref(),
+        );
+        if let Some(cid) = target_root(&version.target)
+            && let Some(claim) =
+                self.claim_like_pin(owner, &cid, Some(label(host)), tenant, true)?
+        {
+            self.change_claims(&cid, claim)?;
         }
         if is_successor {
             if let Some(mut former) = query::version(self.tx, host, site.history.live)? {
@@ -495,7 +502,7 @@ impl CommandContext<'_> {
                     ..Version::default()
                 };
                 self.add_version(&mut site.history, &version)?;
-                self.claim_version(&version, &old.host)?;
+                self.claim_version(&version, &old.host, false)?;
                 site.switch_to(&version, old.updated_at);
             }
             self.write_site(site, None)?;

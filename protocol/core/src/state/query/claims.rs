@@ -380,15 +380,30 @@ fn has_lasting_record(read: &dyn StateRead, wanted: &PinSpec) -> Result<bool, St
     let Some((seq, _)) = rows::live_row_of_cid(read, &wanted.cid)? else {
         return Ok(false);
     };
+    let all = shared_needs(&lasting_records(read, None, seq)?);
+    Ok(all.is_some_and(|all| all.covers(wanted)))
+}
+
+/// Returns the lasting claims of the versions and names of a tenant or the operator on a pin.
+pub(crate) fn lasting_records(
+    read: &dyn StateRead,
+    tenant: Option<&str>,
+    seq: PinSeq,
+) -> Result<Vec<Claim>, StoreError> {
     let versions = store::of_pin(read, seq, &[kind::VERSION])?.into_iter();
     let mut lasting = Vec::new();
     for claim in versions.chain(store::of_pin(read, seq, &[kind::NAME])?) {
-        if claim.tenant().is_none() && is_lasting_record(read, &claim)? {
-            lasting.push(claim.spec);
+        if claim.tenant() == tenant && is_lasting_record(read, &claim)? {
+            lasting.push(claim);
         }
     }
-    let all = lasting.into_iter().reduce(|all, spec| all.raised_to(&spec));
-    Ok(all.is_some_and(|all| all.covers(wanted)))
+    Ok(lasting)
+}
+
+/// Returns the options that satisfy all of these claims.
+pub(crate) fn shared_needs<'a>(claims: impl IntoIterator<Item = &'a Claim>) -> Option<PinSpec> {
+    let specs = claims.into_iter().map(Claim::shared_spec);
+    specs.reduce(|all, spec| all.raised_to(&spec))
 }
 
 /// Returns the claims of a pin for a backup.

@@ -26,12 +26,12 @@ pub(crate) use catalogs::catalog_of;
 pub use catalogs::{catalog_entry, catalog_page, next_catalog_page};
 #[doc(hidden)]
 pub use claims::matching_site_claim;
-pub(crate) use claims::oldest_versions;
 pub use claims::{
     DescribedClaim, claim, claims_page, is_version_of, missing_claims, newest_versions,
     pending_updates, planned_spec, replaced_by, site_claim, successor, unclaimed_requests, version,
     version_claim,
 };
+pub(crate) use claims::{lasting_records, oldest_versions, shared_needs};
 #[doc(hidden)]
 pub use edits::{edited_claims, keeper_after_prune, list_claims, list_page};
 pub use holders::{Replicas, holders, holders_page, replicas, replicas_page};

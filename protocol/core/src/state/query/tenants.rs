@@ -337,21 +337,17 @@ pub(crate) fn requests_on(
     )
 }
 
-/// Returns the owners that can stand in for the records of a tenant or the operator during a restore.
+/// Returns the claims that stand in for the records of a tenant or the operator during a restore.
 pub(crate) fn stand_ins(
     read: &dyn StateRead,
     tenant: Option<&str>,
     seq: PinSeq,
-) -> Result<Vec<Owner>, StoreError> {
+) -> Result<Vec<Claim>, StoreError> {
     let Some(tenant) = tenant else {
-        return Ok(vec![Owner::Backup]);
+        return Ok(Vec::from_iter(store::get(read, seq, &Owner::Backup)?));
     };
     let requests = requests_on(read, tenant, seq)?.into_iter();
-    Ok(Vec::from_iter(
-        requests
-            .filter(|claim| claim.stands_in)
-            .map(|claim| claim.owner),
-    ))
+    Ok(requests.filter(|claim| claim.stands_in).collect())
 }
 
 /// Returns whether a claim on a CID stands in for the records of a tenant or the operator.
@@ -363,10 +359,7 @@ pub fn has_stand_in(
     let Some(seq) = rows::seq_of_cid(read, cid)? else {
         return Ok(false);
     };
-    match stand_ins(read, tenant, seq)?.first() {
-        Some(owner) => Ok(store::get(read, seq, owner)?.is_some()),
-        None => Ok(false),
-    }
+    Ok(!stand_ins(read, tenant, seq)?.is_empty())
 }
 
 pub(crate) fn requests_for(
