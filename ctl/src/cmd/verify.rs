@@ -37,7 +37,7 @@ const STATUS_DELAY_MAX: Duration = Duration::from_secs(5);
 #[derive(Debug, clap::Args)]
 #[command(
     mut_arg("peer", |arg| arg.help("Only hash the copies on the peer with this name or ID")),
-    after_help = "Exit code 4: a copy stays damaged or was not read, a pin has none, or a shard of a selected pin has too few. The peers continue after \
+    after_help = "Exit code 4: a copy stays damaged or was not read, a pin has none or still waits for its minimum, or a shard of a selected pin has too few. The peers continue after \
         Ctrl-C and after their restart, within repair.pins_per_second or 100 pins per second."
 )]
 pub(crate) struct VerifyArgs {
@@ -92,91 +92,19 @@ impl CommandContext {
         if reason != ExitReason::Success {
             return Ok(reason);
         }
-        let Some(cid) = self.pin_without_copy(&selection).await? else {
+        let has_ended = !found.peers.iter().any(|peer| peer.state.is_active());
+        let mut search = Search {
+            context: self,
+            needs_minimum: has_ended && found.copies().pending > 0,
+            deadline: None,
+        };
+        let Some(cid) = search.among(&selection).await? else {
             return Ok(reason);
         };
         eprintln!(
-            "{cid} has content without a copy, or a shard with too few; see `ipfs-cluster-ctl pin explain {cid}`"
+            "{cid} has too few copies of its content; see `ipfs-cluster-ctl pin explain {cid}`"
         );
         Ok(ExitReason::ProblemFound)
-    }
-
-    /// Returns a selected pin of which no peer has a copy, or a root whose shards lack copies.
-    async fn pin_without_copy(&self, selection: &VerifySelection) -> Result<Option<Cid>, Error> {
-        // All pins share one wait.
-        let deadline = &mut None;
-        let select = async |replicas| {
-            let (mut conditions, mut query) = (selection.pin_conditions(), Query::default());
-            conditions.replicas = replicas;
-            conditions.add_to(&mut query);
-            Ok::<_, Error>(self.client.select_statuses(&query).await?.pins)
-        };
-        if !selection.cids.is_empty() {
-            let pins = self.client.status_of_cids(&selection.cids, false).await?;
-            return self.first_without_copy(pins, deadline).await;
-        }
-        let wanted = selection.conditions.replicas;
-        // The class of a root can hide a shard without a copy, and only a list of all pins surely has that shard.
-        let of_roots = (!selection.is_everything()).then_some(ReplicaClass::UnderReplicated);
-        for class in [ReplicaClass::Unavailable, ReplicaClass::Pending]
-            .into_iter()
-            .chain(of_roots)
-        {
-            if wanted.is_some_and(|wanted| wanted != class) {
-                continue;
-            }
-            let pins = match select(Some(class)).await {
-                // A peer that has just started cannot select by class.
-                Err(_) if wanted.is_none() => {
-                    return self.first_without_copy(select(None).await?, deadline).await;
-                }
-                pins => pins?,
-            };
-            if let Some(cid) = self.first_without_copy(pins, deadline).await? {
-                return Ok(Some(cid));
-            }
-        }
-        Ok(None)
-    }
-
-    async fn first_without_copy(
-        &self,
-        pins: impl Stream<Item = Result<GlobalPinInfo, Error>>,
-        deadline: &mut Option<Instant>,
-    ) -> Result<Option<Cid>, Error> {
-        let mut pins = Box::pin(pins);
-        while let Some(pin) = pins.try_next().await? {
-            let tally = Tally::of_statuses(None, pin.peer_map.values().map(|peer| peer.status));
-            if tally.copies() == 0 && self.stays_without_copy(pin.cid, deadline).await? {
-                return Ok(Some(pin.cid));
-            }
-        }
-        Ok(None)
-    }
-
-    async fn stays_without_copy(
-        &self,
-        cid: Cid,
-        deadline: &mut Option<Instant>,
-    ) -> Result<bool, Error> {
-        let mut may_wait =
-            || Instant::now() < *deadline.get_or_insert(Instant::now() + STATUS_DELAY_MAX);
-        loop {
-            let found = match self.client.explain(cid).await {
-                // It was unpinned in the meantime.
-                Err(error) if error.status() == 404 => return Ok(false),
-                found => found?,
-            };
-            let is_plain = found.pin.is_some_and(|pin| pin.pin_type == PinType::Data);
-            match found.class {
-                Some(ReplicaClass::Replicated) => return Ok(false),
-                _ if is_plain && found.replicas > 0 => return Ok(false),
-                None | Some(ReplicaClass::Pending) if may_wait() => {
-                    sleep(4 * FIRST_INTERVAL).await;
-                }
-                _ => return Ok(true),
-            }
-        }
     }
 
     /// Starts a verification. Names the first CID that is not pinned.
@@ -232,6 +160,90 @@ impl CommandContext {
             }
         }
         Ok(())
+    }
+}
+
+/// Search for a pin without a copy, or a root whose shards lack copies.
+struct Search<'a> {
+    context: &'a CommandContext,
+    /// Whether peers have skipped copies that they have yet to fetch. One copy of a pin is not enough then.
+    needs_minimum: bool,
+    /// End of the wait that all pins share.
+    deadline: Option<Instant>,
+}
+
+impl Search<'_> {
+    async fn among(&mut self, selection: &VerifySelection) -> Result<Option<Cid>, Error> {
+        let client = &self.context.client;
+        let select = async |replicas| {
+            let (mut conditions, mut query) = (selection.pin_conditions(), Query::default());
+            conditions.replicas = replicas;
+            conditions.add_to(&mut query);
+            Ok::<_, Error>(client.select_statuses(&query).await?.pins)
+        };
+        if !selection.cids.is_empty() {
+            let pins = client.status_of_cids(&selection.cids, false).await?;
+            return self.first_of(pins).await;
+        }
+        let wanted = selection.conditions.replicas;
+        // The class of a root can hide a shard without a copy, and only a list of all pins surely has that shard.
+        let readable = (self.needs_minimum || !selection.is_everything())
+            .then_some(ReplicaClass::UnderReplicated);
+        for class in [ReplicaClass::Unavailable, ReplicaClass::Pending]
+            .into_iter()
+            .chain(readable)
+        {
+            if wanted.is_some_and(|wanted| wanted != class) {
+                continue;
+            }
+            let pins = match select(Some(class)).await {
+                // A peer that has just started cannot select by class.
+                Err(_) if wanted.is_none() => return self.first_of(select(None).await?).await,
+                pins => pins?,
+            };
+            if let Some(cid) = self.first_of(pins).await? {
+                return Ok(Some(cid));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn first_of(
+        &mut self,
+        pins: impl Stream<Item = Result<GlobalPinInfo, Error>>,
+    ) -> Result<Option<Cid>, Error> {
+        let mut pins = Box::pin(pins);
+        while let Some(pin) = pins.try_next().await? {
+            let tally = Tally::of_statuses(None, pin.peer_map.values().map(|peer| peer.status));
+            let may_lack =
+                tally.copies() == 0 || self.needs_minimum && tally.copies() < tally.maximum();
+            if may_lack && self.keeps_lacking(pin.cid).await? {
+                return Ok(Some(pin.cid));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn keeps_lacking(&mut self, cid: Cid) -> Result<bool, Error> {
+        let deadline = &mut self.deadline;
+        let mut may_wait =
+            || Instant::now() < *deadline.get_or_insert(Instant::now() + STATUS_DELAY_MAX);
+        loop {
+            let found = match self.context.client.explain(cid).await {
+                // It was unpinned in the meantime.
+                Err(error) if error.status() == 404 => return Ok(false),
+                found => found?,
+            };
+            let is_plain = found.pin.is_some_and(|pin| pin.pin_type == PinType::Data);
+            match found.class {
+                Some(ReplicaClass::Replicated) => return Ok(false),
+                _ if is_plain && found.replicas > 0 && !self.needs_minimum => return Ok(false),
+                None | Some(ReplicaClass::Pending) if may_wait() => {
+                    sleep(4 * FIRST_INTERVAL).await;
+                }
+                _ => return Ok(true),
+            }
+        }
     }
 }
 
