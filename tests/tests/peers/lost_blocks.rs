@@ -21,7 +21,7 @@ use tokio::{
 use crate::kubo::KuboDaemon;
 
 /// Starts a peer for each node, and further ones with the embedded node.
-async fn start(peers: usize, nodes: &[KuboDaemon]) -> Cluster {
+pub(crate) async fn start(peers: usize, nodes: &[KuboDaemon]) -> Cluster {
     Cluster::start(setup(peers, nodes)).await
 }
 
@@ -34,7 +34,7 @@ fn setup(peers: usize, nodes: &[KuboDaemon]) -> Setup {
 }
 
 /// Writes a file with two leaves. Returns its path and its bytes.
-fn write_file(peer: &Peer) -> (String, Vec<u8>) {
+pub(crate) fn write_file(peer: &Peer) -> (String, Vec<u8>) {
     let (path, data) = (peer.dir.join("file"), random_bytes(400_000));
     fs::write(&path, &data).unwrap();
     (path.to_str().unwrap().to_owned(), data)
@@ -49,7 +49,7 @@ async fn add_sharded(peer: &Peer, data: &[u8]) -> String {
 }
 
 /// Deletes the file of the block with some bytes, as a check of the file system would. Kubo keeps its pins.
-fn delete_block_file(kubo: &KuboDaemon, bytes: &[u8]) {
+pub(crate) fn delete_block_file(kubo: &KuboDaemon, bytes: &[u8]) {
     let dirs = fs::read_dir(kubo.repo().join("blocks")).unwrap().flatten();
     let mut files = dirs
         .flat_map(|dir| fs::read_dir(dir.path()))

@@ -213,6 +213,16 @@ const TESTS: &[(&str, &str, fn())] = &[
         verify::repair_kubo,
     ),
     (
+        "verify_fails_while_a_pin_waits_for_its_minimum",
+        KUBO,
+        verify::pending_minimum,
+    ),
+    (
+        "killed_get_leaves_a_marked_directory",
+        KUBO,
+        verify::killed_get,
+    ),
+    (
         "upload_restores_a_block_that_kubo_dropped",
         KUBO,
         verify::restore_dropped_block,

@@ -1,12 +1,19 @@
 //! A bit flips in a block of Kubo, which serves the block without a check.
 
+use std::time::Duration;
+
 use ipfs_cluster_ipfs::{
     BlockSource,
     denylist::{Denylist, ENTRY_BY_POSITION, RuleList},
 };
-use ipfs_cluster_tests::{Cluster, Setup, corrupt::flip_stored_bit, http, random_bytes, run_test};
+use ipfs_cluster_tests::{
+    Cluster, Setup, binary, corrupt::flip_stored_bit, http, random_bytes, run_test, wait_until,
+};
 
-use crate::kubo::KuboDaemon;
+use crate::{
+    kubo::KuboDaemon,
+    lost_blocks::{delete_block_file, start, write_file},
+};
 
 pub(crate) fn repair_kubo() {
     run_test(async {
@@ -47,6 +54,55 @@ pub(crate) fn repair_kubo() {
         assert!(read.unwrap().stdout == data);
         assert_eq!(cluster.peers[1].ctl(&get).0, 0);
         assert!(std::fs::read(&saved).unwrap() == data);
+    });
+}
+
+/// The second node cannot get the content.
+pub(crate) fn pending_minimum() {
+    run_test(async {
+        let nodes = [KuboDaemon::firewalled(), KuboDaemon::firewalled()];
+        let cluster = start(2, &nodes).await;
+        let (peer, (path, _)) = (&cluster.peers[0], write_file(&cluster.peers[0]));
+        let cid = nodes[0].run(&["add", "-Q", &path]);
+        for (minimum, expected) in [("--rmin=1", 0), ("--rmin=2", 4)] {
+            let pin = ["pin", "add", "--no-status", minimum, "--rmax=2", &cid];
+            assert_eq!(peer.ctl(&pin).0, 0);
+            cluster.wait_for_status(0, &cid, "pinned", 1).await;
+            for selection in ["--wait", &cid] {
+                let (code, out, err) = peer.ctl(&["verify", selection]);
+                assert_eq!(code, expected, "{minimum} {selection}: {out}{err}");
+                assert_eq!(err.contains("too few copies"), code == 4, "{out}{err}");
+            }
+        }
+    });
+}
+
+pub(crate) fn killed_get() {
+    run_test(async {
+        let nodes = [KuboDaemon::offline()];
+        let cluster = start(1, &nodes).await;
+        let (peer, (path, data)) = (&cluster.peers[0], write_file(&cluster.peers[0]));
+        let (cid, saved) = (nodes[0].run(&["add", "-Qw", &path]), peer.dir.join("saved"));
+        delete_block_file(&nodes[0], &data[300_000..300_032]);
+        let mut get = std::process::Command::new(binary::ctl());
+        get.args(["--host", &peer.addresses().rest[0], "get", &cid, "-o"]);
+        let mut get = get.arg(&saved).spawn().unwrap();
+        let names = || {
+            let entries = std::fs::read_dir(&saved).into_iter().flatten().flatten();
+            Vec::from_iter(entries.map(|entry| entry.file_name().into_string().unwrap()))
+        };
+        wait_until("the start of the file", Duration::from_secs(60), || async {
+            let has_begun = names().iter().any(|name| name.ends_with(".partial"));
+            has_begun.then_some(()).ok_or("no file")
+        })
+        .await;
+        get.kill().unwrap();
+        get.wait().unwrap();
+        assert!(
+            names()
+                .iter()
+                .any(|name| name.starts_with("DOWNLOAD-INCOMPLETE"))
+        );
     });
 }
 
