@@ -4,7 +4,7 @@
 //! content-000001.car         blocks, without roots; never changed
 //! roots-000001.car           roots of the complete recursive pins, without blocks
 //! backups/NAME/pins.ndjson   backup of each run that found a change, with pins.ndjson.records
-//! backups/NAME/complete      empty; exists once the archives have had all content of that backup
+//! backups/NAME/missing       pins of that backup whose content the archives have never had
 //! manifest.json              description of the latest finished run
 //! ```
 //!
@@ -12,6 +12,7 @@
 //! after all files that it names.
 
 mod download;
+mod missing;
 mod read;
 mod writer;
 
@@ -32,6 +33,7 @@ use sha2::{Digest, Sha256};
 
 pub use self::{
     download::BlockBatches,
+    missing::Missing,
     read::{Backup, export_of_backup, hash_file, list_backups, read_manifest},
     writer::{Conflict, Export, Finished, IncompletePins, Settings},
 };
@@ -40,7 +42,6 @@ use crate::client::Error;
 
 pub const PINS: &str = "pins.ndjson";
 pub const RECORDS: &str = "pins.ndjson.records";
-const COMPLETE: &str = "complete";
 /// Maximum number of incomplete pins in the manifest.
 pub const LISTED_PINS_MAX: usize = 10_000;
 pub const MANIFEST: &str = "manifest.json";
@@ -160,6 +161,19 @@ pub fn time_text() -> String {
     Time::from(wall_clock()).whole_seconds().to_string()
 }
 
+/// Returns the start of the name of a new run: the next second that no run has, so that the names tell their order.
+fn free_time(export: &Path) -> Result<String, FileError> {
+    let (runs, mut at) = (list_backups(export)?, wall_clock());
+    loop {
+        let time = Time::from(at).whole_seconds().to_string().replace(':', "");
+        let mut names = runs.iter().filter_map(|run| run.file_name()?.to_str());
+        if !names.any(|name| name.starts_with(&time)) {
+            return Ok(time);
+        }
+        at = at.plus_ms(1000);
+    }
+}
+
 /// Writes the files of a backup into a new directory, whose name starts with the time.
 pub fn store_backup(
     export: &Path,
@@ -168,17 +182,14 @@ pub fn store_backup(
 ) -> Result<PathBuf, FileError> {
     let text = records.to_lines();
     let hash = hex::encode(&Sha256::digest(&text)[..4]);
-    let name = format!("{}-{hash}", time_text().replace(':', ""));
+    let name = format!("{}-{hash}", free_time(export)?);
     let dir = export.join(BACKUPS).join(name);
     let failed = |e| FileError::writing(&dir, e);
-    // The same backup may be stored again within a second.
-    let new = match dir.exists() {
-        true => dir.clone(),
-        false => dir.with_file_name(PARTIAL_SUFFIX),
-    };
+    let new = dir.with_file_name(PARTIAL_SUFFIX);
     fs::create_dir_all(&new).map_err(failed)?;
     pins.finish(&new.join(PINS)).map_err(failed)?;
     write_file(&new.join(RECORDS), text.as_bytes())?;
+    Missing::All.write(&new)?;
     fs::rename(&new, &dir).map_err(failed)?;
     sync_parent(&dir).map_err(failed)?;
     Ok(dir)

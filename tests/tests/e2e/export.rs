@@ -439,7 +439,9 @@ fn import_takes_only_selected_pins() {
             let found = pins(peer).await;
             assert!(found.len() == n + 1 && found.contains_key(&cids[n]));
         }
-        assert!(expect(peer, 0, &format!("import {dir}")).contains("1 of 1 rules restored"));
+        let text = expect(peer, 0, &format!("import --replication 1 {dir}"));
+        assert!(text.contains("1 of 1 rules restored"), "{text}");
+        assert!(text.contains("existing pins keep their factors"), "{text}");
     });
 }
 
@@ -491,8 +493,13 @@ fn check_covers_older_runs() {
 
         fs::remove_file(temp.path().join("content-000001.car")).unwrap();
         expect(peer, 0, &format!("backup --content {dir}"));
-        assert!(check(4).contains("the run has lost content of 1 pin"));
-        fs::remove_file(run.join("complete")).unwrap();
+        assert!(check(4).contains("the run lacks content of 1 pin"));
+        // Version 0.4 wrote no such file.
+        fs::remove_file(run.join("missing")).unwrap();
+        assert!(check(4).contains("the run lacks content of 1 pin"));
+        fs::write(run.join("missing"), "photos").unwrap();
+        assert!(check(4).contains("one CID per line"));
+        fs::write(run.join("missing"), "\u{feff}All\r\n").unwrap();
         let text = check(0);
         assert!(text.contains(&format!("warning: {cid} photos")), "{text}");
         assert!(text.contains("Other runs lack content of 1 pin"), "{text}");
@@ -511,6 +518,53 @@ fn check_covers_older_runs() {
         expect(peer, 0, &format!("backup --content {dir}"));
         assert!(!temp.path().join("backups/.partial").exists());
         assert!(check(0).contains("The backup is complete"));
+    });
+}
+
+#[test]
+fn incomplete_run_excuses_only_the_pins_that_it_lacked() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let (dir, bytes, unknown) = (temp.path().display(), random_bytes(1000), random_cid());
+        add(peer, "name=photos", &bytes).await;
+        expect(peer, 0, &format!("pin add --no-status {unknown}"));
+        expect(peer, 4, &format!("backup --content {dir}"));
+        expect(peer, 0, "pin rm photos");
+        expect(peer, 0, &format!("pin rm {unknown}"));
+        expect(peer, 0, &format!("backup --content {dir}"));
+        expect(peer, 0, &format!("backup --check {dir}"));
+        let text = expect(peer, 1, &format!("restore --only {unknown} {dir}"));
+        assert!(text.contains("may lack its content"), "{text}");
+
+        flip_stored_bit(temp.path(), &bytes[500..532]);
+        let text = expect(peer, 0, &format!("backup --content --repair {dir}"));
+        assert!(
+            text.contains("older runs") && !text.contains("is gone"),
+            "{text}"
+        );
+        let text = expect(peer, 4, &format!("backup --check {dir}"));
+        assert!(text.contains("the run lacks content of 1 pin"), "{text}");
+    });
+}
+
+#[test]
+fn check_tells_a_direct_pin_from_a_recursive_one() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, temp) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let (dir, bytes) = (temp.path().display(), random_bytes(600_000));
+        let cid = add(peer, "", &bytes).await;
+        for mode in ["direct", "recursive"] {
+            expect(peer, 0, &format!("pin rm {cid}"));
+            expect(peer, 0, &format!("pin add --wait --mode {mode} {cid}"));
+            expect(peer, 0, &format!("backup --content {dir}"));
+        }
+        expect(peer, 0, &format!("pin rm {cid}"));
+        expect(peer, 0, &format!("backup --content {dir}"));
+        fs::remove_file(temp.path().join("content-000002.car")).unwrap();
+        let text = expect(peer, 4, &format!("backup --check {dir}"));
+        assert!(text.contains("unreadable in 1 other run"), "{text}");
     });
 }
 

@@ -12,7 +12,7 @@ use ipfs_cluster_ctl::files::{
         walk::{Subtree, Walk},
     },
     export::{
-        BACKUPS, Backup, CONTENT, ExportError, IncompletePins, MANIFEST, Manifest, ROOTS,
+        BACKUPS, Backup, CONTENT, ExportError, IncompletePins, MANIFEST, Manifest, Missing, ROOTS,
         archive_name, describe_content, export_of_backup, hash_file, list_archives, list_backups,
         read_manifest,
     },
@@ -51,7 +51,7 @@ struct CheckReport {
 struct OtherRuns {
     /// Runs whose list of pins or records is damaged, or that have lost content.
     damaged: Vec<PathBuf>,
-    /// Number of their pins that lack content. Unless the run was complete, the cluster may never have had it.
+    /// Number of their pins that lack content. The runs may never have had it.
     incomplete_pins: u64,
 }
 
@@ -69,7 +69,8 @@ impl OtherRuns {
         let runs = list_backups(export)?.into_iter();
         for run in bar.wrap_iter(runs.filter(|run| *run != latest.dir)) {
             let checked = async {
-                let (backup, mut lacking) = (Backup::open_unchanged(&run)?, 0);
+                let backup = Backup::open_unchanged(&run)?;
+                let (missing, mut lost) = (Missing::read(&run)?, 0);
                 for line in backup.pins()? {
                     let pin = line?.pin;
                     if known.contains(&pin.cid) {
@@ -85,14 +86,14 @@ impl OtherRuns {
                         let text = format!("{} {} of {}: {lack}", pin.cid, pin.name, run.display());
                         bar.suspend(|| eprintln!("warning: {}", printable(&text)));
                     }
-                    lacking += 1;
+                    lost += u64::from(!missing.contains(&pin.cid));
                 }
-                Ok::<_, ExportError>(if backup.was_complete() { lacking } else { 0 })
+                Ok::<_, ExportError>(lost)
             };
             let fault = match checked.await {
                 Ok(0) => continue,
                 Ok(lost) => format!(
-                    "{}: the run has lost content of {}",
+                    "{}: the run lacks content of {}",
                     run.display(),
                     counted(lost, "pin")
                 ),
@@ -264,7 +265,7 @@ impl CommandContext {
             eprintln!(
                 "next: for a damaged list, check its permissions, get it from another copy, or move its run out of `{BACKUPS}`\n\
                  next: for lost content, get its archive from another copy, or use `ipfs-cluster-ctl trash restore` and repeat the backup; \
-                 to accept the loss, delete the file `complete` of its runs"
+                 to accept the loss, write the CIDs or `all` into the file `missing` of each such run"
             );
         }
         Ok(ExitReason::ProblemFound)

@@ -311,8 +311,14 @@ fn note_losses(run: &Finished, has_repaired: bool) {
         eprintln!("note: the previous run had {pins}, listed in {BACKUPS}/{name}");
     }
     let names = BTreeSet::from_iter(new.archives.iter().map(|archive| &archive.name));
-    if let Some(lost) = old.archives.iter().find(|old| !names.contains(&old.name)) {
-        let name = printable(&lost.name);
-        eprintln!("note: {name} is gone, so older runs in {BACKUPS} may lack content");
-    }
+    let is_damaged = |name: &str| run.damaged.iter().any(|(path, _)| path.ends_with(name));
+    let mut gone = old.archives.iter().map(|archive| &archive.name);
+    let cause = match gone.find(|name| !names.contains(name) && !is_damaged(name)) {
+        Some(name) => format!("{} is gone", printable(name)),
+        None if run.damaged.is_empty() => return,
+        None => "only the blocks of current pins are fetched again".to_owned(),
+    };
+    eprintln!(
+        "note: {cause}, so older runs in {BACKUPS} may lack content; `backup --check` finds out"
+    );
 }

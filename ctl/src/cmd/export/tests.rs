@@ -17,7 +17,7 @@ use ipfs_cluster_ctl::{
     client::Error,
     files::{
         archives::Archives,
-        export::{BlockBatches, Conflict},
+        export::{BlockBatches, Conflict, list_backups},
     },
 };
 use ipfs_cluster_protocol::{
@@ -207,10 +207,14 @@ async fn other_cluster_and_stale_peer_are_refused() {
 }
 
 #[tokio::test]
-async fn run_with_quorum_confirms_unchanged_export() {
+async fn unchanged_run_has_its_own_index_and_quorum() {
     let temp = tempfile::tempdir().unwrap();
-    let origin = BackupSummary::new("a".into(), 5, 0, false);
-    run(temp.path(), origin, &[], false).await.unwrap();
-    let run = export(temp.path(), &[], false).await;
-    assert!(run.backup.records.summary.is_latest);
+    for (index, has_quorum, runs) in [(5, false, 1), (6, true, 2), (7, true, 2), (7, false, 3)] {
+        let origin = BackupSummary::new("a".into(), index, 0, has_quorum);
+        let run = run(temp.path(), origin, &[], false).await.unwrap();
+        assert_eq!(run.backup.records.summary.is_latest, has_quorum);
+        assert_eq!(run.manifest.index, index);
+        let listed = list_backups(temp.path()).unwrap();
+        assert_eq!((listed.len(), &listed[0]), (runs, &run.backup.dir));
+    }
 }

@@ -14,10 +14,10 @@ use ipfs_cluster_protocol::{
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use super::{BACKUPS, COMPLETE, ExportError, FORMAT, FileError, MANIFEST, Manifest, PINS, RECORDS};
+use super::{BACKUPS, ExportError, FORMAT, FileError, MANIFEST, Manifest, PINS, RECORDS};
 
 const MANIFEST_BYTES_MAX: u64 = 256 * 1024 * 1024;
-const RECORDS_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+pub(super) const RECORDS_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 const CHANGED: &str = "the file was cut off, edited or damaged";
 
 /// Backup whose files are intact.
@@ -63,12 +63,6 @@ impl Backup {
             }
             _ => Ok(backup),
         }
-    }
-
-    /// Returns whether the archives are known to have had all content of the pins.
-    #[must_use]
-    pub fn was_complete(&self) -> bool {
-        self.dir.join(COMPLETE).exists()
     }
 
     pub fn pins(
@@ -152,7 +146,7 @@ pub fn read_manifest(dir: &Path) -> Result<Option<Manifest>, ExportError> {
     }
 }
 
-fn read_file(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+pub(super) fn read_file(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if File::open(path)?
         .take(bytes_max + 1)

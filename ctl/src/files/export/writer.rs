@@ -26,7 +26,7 @@ use serde::Serialize;
 
 use super::{
     BACKUPS, Backup, CONTENT, ExportError, FORMAT, FileError, IncompletePin, LISTED_PINS_MAX,
-    Manifest, PINS, describe_content,
+    Manifest, Missing, PINS, describe_content,
     download::{BlockBatches, Download, Failures},
     list_archives, lock, read_manifest, store_backup, time_text, write_roots,
 };
@@ -184,6 +184,8 @@ impl Export {
         records: RecordBackup,
         source: &impl BlockBatches,
     ) -> Result<Finished, ExportError> {
+        // The list of an unchanged backup has an earlier one.
+        let index = records.summary.index;
         let backup = self.store(list, records)?;
         let filled = Box::pin(self.fill(&backup, source)).await;
         self.settings.bar.finish_and_clear();
@@ -194,7 +196,7 @@ impl Export {
         let manifest = Manifest {
             format: FORMAT,
             cluster: summary.cluster.clone(),
-            index: summary.index,
+            index,
             time: self.time,
             selection: self.settings.selection,
             backup: name.to_string_lossy().into_owned(),
@@ -205,9 +207,7 @@ impl Export {
             incomplete_pins: incomplete.count,
             incomplete: incomplete.listed.clone(),
         };
-        if incomplete.count == 0 {
-            super::write_file(&backup.dir.join(super::COMPLETE), b"")?;
-        }
+        Missing::limit(&backup.dir, &incomplete.cids)?;
         manifest.write(&self.dir)?;
         Ok(Finished {
             manifest,
@@ -219,7 +219,7 @@ impl Export {
         })
     }
 
-    /// Stores the backup, unless it has the content of the previous one.
+    /// Stores the backup, unless it has the content of the previous one, and a quorum has confirmed both or neither.
     fn store(
         &mut self,
         list: ListWriter<PartialFile>,
@@ -232,10 +232,9 @@ impl Export {
             && let Ok(old) = Backup::of(&self.dir, previous)
         {
             self.complete = complete_pins(&self.dir, previous, &old)?;
-            let gains_quorum = records.summary.is_latest && !old.records.summary.is_latest;
             if old.records.summary.pins_sha256 == records.summary.pins_sha256
                 && old.records.records == records.records
-                && !gains_quorum
+                && old.records.summary.is_latest == records.summary.is_latest
             {
                 return Ok(old);
             }

@@ -90,16 +90,20 @@ fn has_other_owners(pin: &Pin) -> bool {
     saved.any(|claim| claim.owner.tenant.is_some() || is_stand_in(claim))
 }
 
-/// Replaces the factors of a pin and of its claims with those of the command line, if it has some.
-fn override_factors(pin: &mut Pin, options: &PinOptions) {
+fn factors(options: &PinOptions) -> Option<(i32, i32)> {
     let factors = (
         options.replication_factor_min,
         options.replication_factor_max,
     );
+    (factors != (0, 0)).then_some(factors)
+}
+
+/// Replaces the factors of a pin and of its claims with those of the command line, if it has some.
+fn override_factors(pin: &mut Pin, options: &PinOptions) {
     // The list of the shards is on all peers.
-    if factors == (0, 0) || pin.pin_type == PinType::ClusterDag {
+    let Some(factors) = factors(options).filter(|_| pin.pin_type != PinType::ClusterDag) else {
         return;
-    }
+    };
     (pin.replication_factor_min, pin.replication_factor_max) = factors;
     for claim in pin.claims.iter_mut().flat_map(|claims| &mut claims.saved) {
         (claim.replication_factor_min, claim.replication_factor_max) = factors;
@@ -152,6 +156,24 @@ impl PinImport<'_> {
         if self.account.is_selection {
             let line = printable(&format!("left out: {} {}", pin.cid, pin.name));
             self.uploader.bar.suspend(|| eprintln!("{line}"));
+        }
+    }
+
+    fn finish(self, export: &Export) {
+        drop(self.uploader);
+        if let pins @ 1.. = self.incomplete.len() as u64 {
+            let problem = format!(
+                "{} lacks content of {}",
+                export.dir.display(),
+                counted(pins, "pin")
+            );
+            let next = "restore another copy of the backup, or name a source in --origin";
+            self.account.add_gap(0, problem, next);
+        }
+        if factors(&self.job.options).is_some() && self.account.sent.unchanged > 0 {
+            eprintln!(
+                "note: existing pins keep their factors; change them with `ipfs-cluster-ctl pin set`"
+            );
         }
     }
 
@@ -348,16 +370,7 @@ impl CommandContext {
                 return Ok(false);
             }
         }
-        if !import.incomplete.is_empty() {
-            let (dir, count) = (
-                export.dir.display(),
-                counted(import.incomplete.len() as u64, "pin"),
-            );
-            let next = "restore another copy of the backup, or name a source in --origin";
-            let problem = format!("{dir} lacks content of {count}");
-            import.account.add_gap(0, problem, next);
-        }
-        drop(import);
+        import.finish(export);
         // Earlier rules would reject the pins that the cluster had in spite of them.
         self.import_records(job, export, part.folders, account)
             .await?;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use ipfs_cluster_ctl::files::{
-    export::{Backup, list_backups},
+    export::{Backup, Missing, list_backups},
     pin_list::{Selection, is_stand_in},
 };
 use ipfs_cluster_protocol::{
@@ -208,10 +208,10 @@ impl Wanted {
         Ok((only, folders))
     }
 
-    /// Returns the next step, with the latest run that has a selected pin.
+    /// Returns the next step, with the latest run that has a selected pin, if possible with its content.
     fn search_other_runs(&self, exports: &[Export]) -> String {
         let bar = progress_bar("{spinner} searching the other runs, {pos} so far");
-        let mut unread = String::new();
+        let (mut unread, mut incomplete) = (String::new(), None);
         let skip = |path: &Path| {
             printable(&format!(
                 "{} is unreadable; apart from that, ",
@@ -228,11 +228,19 @@ impl Wanted {
                 let backup = Backup::open(&run).map_err(CommandError::from);
                 match backup.and_then(|it| self.select(&it, &mut HashSet::new())) {
                     Ok((pins, _)) if pins.has_cids() => {
-                        bar.finish_and_clear();
-                        let run = printable(&shell_word(run.display()));
-                        return format!(
-                            "{unread}restore it from the latest run that has it: {run}"
-                        );
+                        let has_content =
+                            |missing: Missing| !pins.unmatched().any(|cid| missing.contains(&cid));
+                        let path = printable(&shell_word(run.display()));
+                        if Missing::read(&run).is_ok_and(has_content) {
+                            bar.finish_and_clear();
+                            let later = incomplete
+                                .map(|later| format!("{later} may lack its content, so "));
+                            let later = later.unwrap_or_default();
+                            return format!(
+                                "{unread}{later}restore it from the latest run that has it: {path}"
+                            );
+                        }
+                        incomplete.get_or_insert(path);
                     }
                     Ok(_) => {}
                     Err(_) => unread = skip(&run),
@@ -240,9 +248,14 @@ impl Wanted {
             }
         }
         bar.finish_and_clear();
-        format!(
-            "{unread}no other run has it; select the pins of a tenant with --tenant, and a folder without a version"
-        )
+        match incomplete {
+            Some(path) => format!(
+                "{unread}try the latest run that lists it, which may lack its content: {path}"
+            ),
+            None => format!(
+                "{unread}no other run has it; select the pins of a tenant with --tenant, and a folder without a version"
+            ),
+        }
     }
 }
 
