@@ -252,7 +252,13 @@ pub async fn added_bytes(
                 .map(|_| &INNER)
                 .or(set.sizes.get(&set.key(&link.cid)))
             {
-                Some(&INNER) if !opened.insert((set.key(&link.cid), link.size)) => None,
+                // No limit counts inline blocks, and they are too small to need this.
+                Some(&INNER)
+                    if inline_data(&link.cid).is_none()
+                        && !opened.insert((set.key(&link.cid), link.size)) =>
+                {
+                    None
+                }
                 Some(&INNER) => match Node::read(store, &link.cid).await? {
                     Some(node) if node.size() == Some(link.size) => Some(node),
                     _ => return Ok(Err(link.cid)),
