@@ -12,7 +12,7 @@ use ipfs_cluster_protocol::{
         upload::{UploadLease, UploadStart},
     },
     claim::ClaimCommand,
-    id::PeerId,
+    id::{Cid, PeerId},
     rpc::{ClaimRequest, WriteRequest},
     state::query,
     tenant,
@@ -43,6 +43,8 @@ const STEPS_MAX: usize = 8;
 struct Lease {
     limits: Option<Arc<Limits>>,
     key: u32,
+    /// Root whose blocks the upload keeps without a reservation.
+    base: Option<Cid>,
     used_at: Instant,
     upload: Arc<SteppedUpload>,
     turns: Arc<Semaphore>,
@@ -67,6 +69,16 @@ impl Drop for Running<'_> {
     }
 }
 
+impl Lease {
+    fn tenant(&self) -> Option<String> {
+        self.limits.as_ref()?.tenant.clone()
+    }
+}
+
+fn new_id(peer: &PeerId) -> String {
+    format!("{peer}-{:032x}", rand::random::<u128>())
+}
+
 impl Leases {
     /// Returns the ID for an upload, or `None` if there are too many. At the limit, it forgets ended uploads.
     fn insert(&self, peer: &PeerId, lease: Lease) -> Option<String> {
@@ -79,21 +91,31 @@ impl Leases {
         });
         (own.count() < LIMITED_LEASES_MAX && by_id.len() < LEASES_MAX && steps.is_some()).then(
             || {
-                let id = format!("{peer}-{:032x}", rand::random::<u128>());
+                let id = new_id(peer);
                 by_id.insert(id.clone(), lease);
                 id
             },
         )
     }
 
+    /// Gives an upload a new ID. It stays in the list, because its running steps count for the quota.
+    fn take_over(
+        &self,
+        peer: &PeerId,
+        is_wanted: impl Fn(&Lease) -> bool,
+    ) -> Option<(String, Arc<SteppedUpload>)> {
+        let mut by_id = self.by_id.lock();
+        let (_, mut lease) = by_id.extract_if(.., |_, lease| is_wanted(lease)).next()?;
+        let (id, upload) = (new_id(peer), lease.upload.clone());
+        lease.used_at = Instant::now();
+        by_id.insert(id.clone(), lease);
+        Some((id, upload))
+    }
+
     fn bytes_by_tenant(&self) -> BTreeMap<String, u64> {
         let mut sums = BTreeMap::new();
         for lease in self.by_id.lock().values() {
-            if let Some(tenant) = lease
-                .limits
-                .as_ref()
-                .and_then(|limits| limits.tenant.clone())
-            {
+            if let Some(tenant) = lease.tenant() {
                 *sums.entry(tenant).or_default() += lease.upload.reserved_bytes();
             }
         }
@@ -128,26 +150,19 @@ impl Cluster {
                 self.correct_leases().await?;
             }
             let base = self.find_base(purpose.host(), &params.options.name).await?;
+            let root = base.as_ref().map(|base| base.pin.spec.cid);
             let (upload, info) = SteppedUpload::start(self, purpose, params, base, &start).await?;
-            Ok(self.grant_lease(start.key, upload, info))
+            let lease = Lease {
+                limits: self.1.clone(),
+                key: start.key,
+                base: root,
+                used_at: Instant::now(),
+                upload,
+                turns: Semaphore::new(STEPS_MAX).into(),
+            };
+            let id = self.0.leases.insert(&self.0.local_peer, lease);
+            Ok(id.map(|id| UploadLease { id, ..info }))
         })
-    }
-
-    fn grant_lease(
-        &self,
-        key: u32,
-        upload: Arc<SteppedUpload>,
-        info: UploadLease,
-    ) -> Option<UploadLease> {
-        let lease = Lease {
-            limits: self.1.clone(),
-            key,
-            used_at: Instant::now(),
-            upload,
-            turns: Semaphore::new(STEPS_MAX).into(),
-        };
-        let id = self.0.leases.insert(&self.0.local_peer, lease)?;
-        Some(UploadLease { id, ..info })
     }
 
     /// Gives the unfinished upload with a key a new ID, or ends it if it has other parameters.
@@ -159,19 +174,15 @@ impl Cluster {
     ) -> Result<Option<UploadLease>, ClusterError> {
         let is_same =
             |lease: &Lease| lease.key == key && lease.limits == self.1 && !lease.upload.has_ended();
-        let former = self
-            .0
-            .leases
-            .by_id
-            .lock()
-            .extract_if(.., |_, lease| is_same(lease))
-            .next();
-        let Some((_, Lease { upload, .. })) = former else {
+        let Some((id, upload)) = self.0.leases.take_over(&self.0.local_peer, is_same) else {
             return Ok(None);
         };
         let base = self.find_base(purpose.host(), &params.options.name).await?;
         let info = upload.resume(self, purpose, params, base.as_deref()).await;
-        Ok(info.and_then(|info| self.grant_lease(key, upload, info)))
+        if info.is_none() {
+            self.0.leases.by_id.lock().remove(&id);
+        }
+        Ok(info.map(|info| UploadLease { id, ..info }))
     }
 
     /// Continues an upload. The caller has verified the blocks. A client can repeat each step.
@@ -235,11 +246,29 @@ impl Cluster {
                     .by_id
                     .lock()
                     .retain(|_, lease| lease.used_at.elapsed() < LEASE_TIME);
-                if let Err(error) = self.correct_leases().await {
+                let ended = self.end_unpaid_leases().await;
+                if let Err(error) = self.correct_leases().await.and(ended) {
                     tracing::debug!(%error, "failed to report unfinished uploads");
                 }
             }
         })
+    }
+
+    /// Ends the uploads of tenants that no longer pay for the base. Their clients start again.
+    async fn end_unpaid_leases(&self) -> Result<(), ClusterError> {
+        let by_id = &self.0.leases.by_id;
+        let open = |(id, lease): (&String, &Lease)| {
+            let base = lease.base.filter(|_| !lease.upload.has_ended())?;
+            Some((id.clone(), lease.tenant()?, base))
+        };
+        let bases = Vec::from_iter(by_id.lock().iter().filter_map(open));
+        for (id, tenant, base) in bases {
+            let claim = self.read_state(move |state| query::tenant_claim(state, &tenant, &base));
+            if claim.await?.is_none() {
+                by_id.lock().remove(&id);
+            }
+        }
+        Ok(())
     }
 
     /// Makes the state match the uploads of this peer. The leader also ends those of peers that are down or gone.
