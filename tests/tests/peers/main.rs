@@ -213,6 +213,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         verify::repair_kubo,
     ),
     (
+        "old_versions_stay_while_the_node_of_the_newest_is_dead",
+        KUBO,
+        verify::versions_without_node,
+    ),
+    (
         "verify_fails_while_a_pin_waits_for_its_minimum",
         KUBO,
         verify::pending_minimum,

@@ -77,6 +77,26 @@ pub(crate) fn pending_minimum() {
     });
 }
 
+pub(crate) fn versions_without_node() {
+    run_test(async {
+        let nodes = [KuboDaemon::offline()];
+        let cluster = start(1, &nodes).await;
+        let (peer, data) = (&cluster.peers[0], cluster.peers[0].dir.join("data"));
+        std::fs::create_dir(&data).unwrap();
+        for night in ["1", "2"] {
+            std::fs::write(data.join("log"), night).unwrap();
+            let (_, saved, _) = peer.ctl(&["folder", "save", data.to_str().unwrap(), "logs"]);
+            let root = saved.split_whitespace().last().unwrap();
+            cluster.wait_for_status(0, root, "pinned", 1).await;
+        }
+        drop(nodes);
+        peer.wait_for_ctl(&["overview"], "cannot reach its IPFS node")
+            .await;
+        let (_, _, note) = peer.ctl(&["folder", "set", "--keep", "1", "logs"]);
+        assert!(note.contains("logs has 2 versions"), "{note}");
+    });
+}
+
 pub(crate) fn killed_get() {
     run_test(async {
         let nodes = [KuboDaemon::offline()];

@@ -17,6 +17,7 @@ use ipfs_cluster_runtime::{env::wall_clock, metrics::Metric};
 use tokio::time::timeout;
 
 use super::{Cluster, ClusterError, health::hints::name_of, rpc::call_error};
+use crate::monitor::StoreFault;
 
 /// Maximum number of members that receive a request concurrently.
 const CONCURRENT_REQUESTS: usize = 32;
@@ -146,6 +147,13 @@ impl Cluster {
                     report
                 }
             };
+            // Both would report the same copies.
+            if let Some(fault) = self.0.monitor.uncounted_store(&peer)
+                && matches!(&fault, StoreFault::Shared(first) if members.iter().any(|it| it.peer == *first))
+            {
+                report = PeerVerification::new(peer.clone(), VerifyState::Unknown);
+                report.error = fault.describe();
+            }
             report.name = name_of(&peer, members);
             report
         });

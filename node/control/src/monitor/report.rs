@@ -1,6 +1,9 @@
 //! Findings of a member about itself. They travel in its ping, so all members know them without a quorum.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use ipfs_cluster_protocol::{
     api::overview::{ProblemCode, Severity},
@@ -199,6 +202,13 @@ impl Monitor {
     pub(crate) fn uncounted_store(&self, peer: &PeerId) -> Option<StoreFault> {
         let (fault, _) = self.store_fault(peer)?;
         (fault != StoreFault::Unwritable).then_some(fault)
+    }
+
+    /// Returns the members whose reported copies do not count, because of their silence or of their store.
+    pub(crate) fn uncounted_members(&self) -> BTreeSet<PeerId> {
+        let mut members = BTreeSet::from_iter(self.0.state.lock().members.keys().cloned());
+        members.retain(|peer| self.uncounted_store(peer).is_some());
+        &members | &self.expired_pings()
     }
 
     /// Returns the next step for a leaving member whose IPFS node works for a member that stays.

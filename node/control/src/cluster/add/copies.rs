@@ -35,6 +35,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::{
     causes::check_disks,
     cluster::{Cluster, ClusterError},
+    monitor::StoreFault,
 };
 
 /// Maximum number of copies that an upload waits for.
@@ -335,7 +336,7 @@ impl<'a> CopyCheck<'a> {
         })
     }
 
-    /// Returns the peers with a copy after [`Self::wait`]. For a peer that is not awaited, it waits only until there is one.
+    /// Returns the peers with a copy after [`Self::wait`], one for each store. For a peer that is not awaited, it waits only until there is one.
     pub(super) async fn holders(
         &self,
         pin: &Pin,
@@ -343,8 +344,18 @@ impl<'a> CopyCheck<'a> {
         copies: usize,
         is_awaited: &(dyn Fn(&PeerId) -> bool + Sync),
     ) -> Result<Vec<PeerId>, ClusterError> {
-        let mut holders = intact.to_vec();
-        holders.retain(|peer| is_selected(pin, peer));
+        let (monitor, mut holders) = (self.cluster.monitor(), Vec::new());
+        let add = |holders: &mut Vec<PeerId>, peer: PeerId| {
+            if holders
+                .iter()
+                .all(|other| monitor.has_other_store(other, &peer))
+            {
+                holders.push(peer);
+            }
+        };
+        for peer in intact.iter().filter(|peer| is_selected(pin, peer)) {
+            add(&mut holders, peer.clone());
+        }
         if holders.len() >= copies {
             return Ok(holders);
         }
@@ -370,7 +381,9 @@ impl<'a> CopyCheck<'a> {
                 break;
             };
             awaited -= usize::from(was_awaited);
-            holders.extend(holder);
+            if let Some(holder) = holder {
+                add(&mut holders, holder);
+            }
             has_copy.store(!holders.is_empty(), Ordering::Relaxed);
         }
         Ok(holders)
@@ -454,7 +467,10 @@ impl<'a> CopyCheck<'a> {
         let mut interval = QUERY_INTERVALS.0;
         let mut repeat_at = Some(last_progress + REPEAT_TIME);
         loop {
-            let attempts = self.attempts(pin, &peer).await;
+            // The status of a peer outlasts its IPFS node.
+            let fault = self.cluster.monitor().uncounted_store(&peer);
+            let is_usable = matches!(fault, None | Some(StoreFault::Shared(_)));
+            let attempts = self.attempts(pin, &peer).await.filter(|_| is_usable);
             let is_needed = !has_copy.load(Ordering::Relaxed);
             if let Some(attempts) = &attempts {
                 // An attempt hashes the stored blocks before it fetches, and reports no blocks then.

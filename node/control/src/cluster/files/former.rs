@@ -79,7 +79,7 @@ impl Roots {
             .get(&pin.spec.cid)
             .filter(|_| known.is_recent());
         pinned.extend(confirmed.into_iter().flatten().cloned());
-        let down = cluster.monitor().expired_pings();
+        let down = cluster.monitor().uncounted_members();
         let copies = pinned.iter().filter(|peer| !down.contains(peer)).count();
         let minimum = Tally::new(pin.spec.holders(), members.len(), []).minimum();
         self.0.push(Root {

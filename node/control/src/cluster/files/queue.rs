@@ -190,7 +190,7 @@ impl Cluster {
             sleep(RELEASE_INTERVAL).await;
             let keys = Vec::from_iter(edits.links.lock().keys().cloned());
             for key in keys {
-                let down = self.monitor().expired_pings();
+                let down = self.monitor().uncounted_members();
                 // Later links may not be in the examined root.
                 let links = edits.take_links(&key);
                 let roots = self.roots(&key, &Confirmations::default()).await;

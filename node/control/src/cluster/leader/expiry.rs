@@ -195,7 +195,7 @@ impl Leader {
             .ok()??;
         let ((tally, mut whole), down) = (
             self.reported_copies(&newest),
-            self.0.monitor.expired_pings(),
+            self.0.monitor.uncounted_members(),
         );
         whole.retain(|peer| !down.contains(peer));
         let now = self.0.monitor.earliest_time().unwrap_or_default();

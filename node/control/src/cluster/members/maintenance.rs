@@ -199,9 +199,10 @@ impl Cluster {
         &self,
         peer: &PeerId,
     ) -> Result<(u64, Option<u64>), ClusterError> {
-        let silent = self.0.monitor.expired_pings();
+        let (monitor, uncounted) = (&self.0.monitor, self.0.monitor.uncounted_members());
         let members = self.members().await?.into_iter().map(|member| member.peer);
-        let others = members.filter(|other| other != peer && !silent.contains(other));
+        let others = members
+            .filter(|other| monitor.has_other_store(other, peer) && !uncounted.contains(other));
         let (others, tables): (Vec<PeerId>, _) = (others.collect(), self.0.tables.clone());
         self.read_state(move |state| {
             let not_elsewhere =

@@ -130,7 +130,7 @@ impl Catalogs {
     /// Returns whether this peer measures a pin. The reachable peers with a copy divide the pins.
     fn is_turn(&self, pin: &Pin) -> bool {
         let (_, mut holders) = self.0.leader().reported_copies(pin);
-        let down = self.0.monitor().expired_pings();
+        let down = self.0.monitor().uncounted_members();
         holders.retain(|peer| !down.contains(peer));
         let turn = pin.seq.0.checked_rem(holders.len() as u64);
         turn.and_then(|turn| holders.get(usize::try_from(turn).ok()?))
