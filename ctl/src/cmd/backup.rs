@@ -3,6 +3,7 @@
 mod companion;
 mod earlier;
 mod former;
+mod links;
 mod records;
 
 use std::{
@@ -27,8 +28,14 @@ use ipfs_cluster_protocol::{
 };
 use serde::Serialize;
 
-use self::former::{FormerFiles, Lists};
-pub(super) use self::records::{drop_unrestorable, read_records};
+use self::{
+    former::{FormerFiles, Lists},
+    links::{is_stream, target},
+};
+pub(super) use self::{
+    links::place_of_backup,
+    records::{drop_unrestorable, read_records},
+};
 use super::{
     CommandContext,
     bulk::{BulkAction, BulkJob, PinSource},
@@ -153,11 +160,6 @@ fn is_older_peer(error: &Error) -> bool {
     matches!(error.status(), 404 | 405)
 }
 
-/// Returns whether a path stands for standard output, a pipe, a device or a link.
-fn is_stream(path: &Path) -> bool {
-    path == Path::new("-") || std::fs::symlink_metadata(path).is_ok_and(|found| !found.is_file())
-}
-
 /// Warns of the pins of other owners in the output of `pin ls`, which pass to the operator. Fails for a missing file.
 fn check_list(args: &RestoreArgs) -> Result<(), CommandError> {
     let path = &args.file;
@@ -213,7 +215,8 @@ impl CommandContext {
         Ok(ExitReason::Success)
     }
 
-    async fn backup_list(&self, args: BackupArgs) -> Result<(), CommandError> {
+    async fn backup_list(&self, mut args: BackupArgs) -> Result<(), CommandError> {
+        args.file = place_of_backup(&args.file);
         let files = args.files();
         let is_repeated = |path: &&PathBuf| files.iter().filter(|other| other == path).count() > 1;
         if let Some(path) = files.iter().find(is_repeated) {
@@ -281,9 +284,10 @@ impl CommandContext {
                 format!("{}: {e}", args.file.display()),
             )
         };
-        let file = PartialFile::create(&args.file).map_err(failed)?;
+        let path = target(&args.file);
+        let file = PartialFile::create(&path).map_err(failed)?;
         let (report, file) = write_pins(pins, file, args.file.clone()).await?;
-        file.finish(&args.file).map_err(failed)?;
+        file.finish(&path).map_err(failed)?;
         match args.files().contains(&"-".into()) {
             true => eprint!("{}", report.text()),
             false => self.encoding.print(&report)?,
@@ -292,7 +296,7 @@ impl CommandContext {
     }
 }
 
-/// Writes a backup into a pipe, a device or the target of a link.
+/// Writes a backup into a pipe, a device or an open file.
 async fn backup_into(pins: Pins, path: PathBuf) -> Result<BackupReport, CommandError> {
     let name = path.display().to_string();
     let failed = |e: io::Error| CommandError::local("writing the backup", format!("{name}: {e}"));
@@ -406,7 +410,8 @@ impl CommandContext {
         .await
     }
 
-    async fn restore_list(&self, args: RestoreArgs) -> Result<ExitReason, CommandError> {
+    async fn restore_list(&self, mut args: RestoreArgs) -> Result<ExitReason, CommandError> {
+        args.file = place_of_backup(&args.file);
         check_list(&args)?;
         if let Some((backup, _)) = args.file.parent().and_then(export_of_backup) {
             eprintln!(

@@ -74,6 +74,27 @@ fn backup_writes_into_pipe_and_link() {
         assert!(fs::symlink_metadata(&pipe).unwrap().file_type().is_fifo());
         assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
         assert!(fs::read_to_string(&target).unwrap().contains(&cid));
+        assert!(path("target.records").is_file());
+        let (code, _, err) = peer.ctl(&["restore", link.to_str().unwrap()]);
+        assert!(code == 0 && !err.contains("no file of records"), "{err}");
+        let mut files = fs::read_dir(&peer.dir).unwrap().flatten();
+        let is_copy = |file: &fs::DirEntry| {
+            file.file_name()
+                .to_string_lossy()
+                .starts_with("target.old-")
+        };
+        assert_eq!(
+            fs::read(files.find(is_copy).unwrap().path()).unwrap(),
+            b"old"
+        );
+
+        let mut backup = Command::new(ipfs_cluster_tests::binary::ctl());
+        backup.args(["--host", &peer.addresses().rest[0], "backup", "/dev/stdout"]);
+        let status = backup
+            .stdout(fs::File::create(path("out")).unwrap())
+            .status();
+        assert!(status.unwrap().success() && !path("out.records").exists());
+        assert!(fs::read_to_string(path("out")).unwrap().contains(&cid));
     });
 }
 

@@ -11,7 +11,7 @@ use ipfs_cluster_ctl::files::partial_file::{replace_file, with_suffix};
 use ipfs_cluster_protocol::api::input::decode_file;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::is_stream;
+use super::{is_stream, target};
 use crate::{cmd::read_input, exit::CommandError};
 
 /// Maximum size of a file in bytes.
@@ -46,7 +46,7 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
     if is_stream(path) {
         return fs::write(path, text);
     }
-    replace_file(path, text.as_bytes())
+    replace_file(&target(path), text.as_bytes())
 }
 
 impl Companion {

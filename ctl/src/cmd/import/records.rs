@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
 
 use super::account::Account;
 use crate::{
-    cmd::backup::{drop_unrestorable, read_records},
+    cmd::backup::{drop_unrestorable, place_of_backup, read_records},
     exit::CommandError,
     output::{advice::shell_word, units::counted},
 };
@@ -60,7 +60,7 @@ pub(super) async fn compare_backup(
     entries: u64,
     account: &mut Account,
 ) -> Result<(), CommandError> {
-    let path = with_suffix(pins, ".records");
+    let path = with_suffix(&place_of_backup(pins), ".records");
     if !path.is_file() {
         return Ok(());
     }

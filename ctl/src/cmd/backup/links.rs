@@ -1,0 +1,43 @@
+//! Follows the symbolic links to the files of a backup, which need the same care as other files.
+
+use std::{
+    fs,
+    path::{self, Path, PathBuf},
+};
+
+use super::{SUFFIXES, with_suffix};
+
+/// Maximum number of links in a row, as in Linux.
+const LINKS_MAX: usize = 40;
+
+/// Returns the path to which a link leads, unless it passes a file descriptor, as `/dev/stdout` does.
+pub(super) fn target(link: &Path) -> PathBuf {
+    let mut path = link.to_owned();
+    for _ in 0..LINKS_MAX {
+        let parent = path::absolute(&path).ok();
+        let parent = parent.and_then(|path| fs::canonicalize(path.parent()?).ok());
+        let parent = parent.unwrap_or_default();
+        if parent.starts_with("/proc") || parent == Path::new("/dev/fd") {
+            break;
+        }
+        match fs::read_link(&path) {
+            Ok(next) => path = parent.join(next),
+            Err(_) => return path,
+        }
+    }
+    link.to_owned()
+}
+
+/// Returns whether a path stands for standard output, a pipe, a device or a file descriptor.
+pub(super) fn is_stream(path: &Path) -> bool {
+    path == Path::new("-") || fs::symlink_metadata(target(path)).is_ok_and(|found| !found.is_file())
+}
+
+/// Returns the path next to which the other parts of a backup are: the target of a link, unless the link has them.
+pub(in crate::cmd) fn place_of_backup(pins: &Path) -> PathBuf {
+    let mut suffixes = SUFFIXES.into_iter().filter(|suffix| !suffix.is_empty());
+    match is_stream(pins) || suffixes.any(|suffix| with_suffix(pins, suffix).exists()) {
+        true => pins.to_owned(),
+        false => target(pins),
+    }
+}
