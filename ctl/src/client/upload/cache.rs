@@ -8,6 +8,9 @@ use ipfs_cluster_protocol::{
 };
 use sha2::{Digest, Sha256};
 
+use super::Source;
+use crate::client::ExactEntry;
+
 /// Part of the checksum, so that a cache of another format counts as damaged.
 const FORMAT: &str = "file cache 1";
 
@@ -35,6 +38,15 @@ pub(super) struct Keys(Sha256);
 impl Keys {
     pub(super) fn new(options: &ImportOptions, tuning: &impl fmt::Debug) -> Self {
         Self(Sha256::new_with_prefix(format!("{options:?} {tuning:?}")))
+    }
+
+    /// Returns the key of a file. Its attributes can be older than its stamp.
+    pub(super) fn of_file(&self, exact: &ExactEntry, source: &Source) -> Key {
+        let attributes = format!("{:?}", exact.entry.attributes);
+        self.of(
+            &exact.path,
+            &[&source.stamp(), attributes.as_bytes()].concat(),
+        )
     }
 
     /// Returns the key of a path in a state. The name of the top directory is not part of a version.

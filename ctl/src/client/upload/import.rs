@@ -101,11 +101,8 @@ impl<'a, 'e> Import<'a, 'e> {
         );
         let bytes = files.iter().map(|(_, source)| source.size()).sum();
         files.retain(|(exact, source)| {
-            self.known.is_none_or(|known| {
-                known
-                    .get(&self.keys.of(&exact.path, &source.stamp()))
-                    .is_none()
-            })
+            self.known
+                .is_none_or(|known| known.get(&self.keys.of_file(exact, source)).is_none())
         });
         let (changed, mut start): (u64, _) =
             (files.iter().map(|(_, source)| source.size()).sum(), 0);
@@ -233,7 +230,7 @@ impl<'a, 'e> Import<'a, 'e> {
             .source
             .as_ref()
             .filter(|source| self.found.is_some() && source.is_settled());
-        let mut key = source.map(|source| self.keys.of(&exact.path, &source.stamp()));
+        let mut key = source.map(|source| self.keys.of_file(exact, source));
         let root = match key.and_then(|key| self.known?.get(&key)) {
             Some(root) => {
                 self.skipped_bytes += source.map_or(0, Source::size);
