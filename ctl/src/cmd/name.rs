@@ -246,6 +246,10 @@ impl CommandContext {
         };
         let is_published =
             |found: &Option<NameInfo>| found.as_ref().is_some_and(|name| name.target.is_some());
+        // A peer that lags could miss that the name is published.
+        if !force {
+            self.client.latest_trash_info().await?;
+        }
         let found = find().await?;
         if !force && is_published(&found) {
             let error = CommandError::local("deleting the key", "its name is published");

@@ -115,6 +115,21 @@ pub(super) fn unknown_name(
 }
 
 impl CommandContext {
+    /// Lets the peer catch up once before a read resolves names. Reads work without a quorum, so it only warns then.
+    pub(super) async fn catch_up_for_names(&self) {
+        let catch_up = async || {
+            // The next request explains other errors.
+            if let Err(error) = self.catch_up().await
+                && (matches!(error, Error::Timeout(_)) || error.status() >= 500)
+            {
+                eprintln!(
+                    "warning: no quorum has responded, so a name may stand for outdated content"
+                );
+            }
+        };
+        self.has_caught_up.get_or_init(catch_up).await;
+    }
+
     /// Parses a CID, a path or a link, or else finds the pin with this name.
     pub(super) async fn link(&self, text: &str) -> Result<ContentLink, CommandError> {
         match parse_link(text) {
@@ -133,6 +148,7 @@ impl CommandContext {
     pub(super) async fn examined_cid(&self, text: &str) -> Result<Cid, CommandError> {
         if parse_link(text).is_err()
             && check_name(text).is_ok()
+            && let () = self.catch_up_for_names().await
             && let Ok(newest) = self.client.folder_version(text, "latest").await
         {
             let version = format!("{text}@{}", newest.number);
@@ -212,6 +228,9 @@ impl CommandContext {
     pub(super) async fn pin_named(&self, name: &str) -> Result<Option<Cid>, CommandError> {
         if name.is_empty() {
             return Ok(None);
+        }
+        if self.only_reads {
+            self.catch_up_for_names().await;
         }
         let select = async |mut query: Query| {
             if !self.only_reads {

@@ -131,6 +131,8 @@ pub fn read_options(query: &Query) -> Result<VersionOptions, String> {
         query.get_all("keep-within").next(),
     )?;
     options.is_incomplete = query.bool("incomplete", false).map_err(|e| e.to_string())?;
+    let follows = query.get_all("follows").next().map(str::parse).transpose();
+    options.follows = follows.map_err(|_| "invalid follows: use the number of a version, or 0")?;
     query.get("message").clone_into(&mut options.message);
     check_message(&options.message)?;
     Ok(options)
@@ -141,6 +143,9 @@ pub fn read_options(query: &Query) -> Result<VersionOptions, String> {
 pub fn write_options(options: &VersionOptions, query: &mut Query) {
     query.push("message", &options.message);
     query.push("incomplete", options.is_incomplete);
+    if let Some(number) = options.follows {
+        query.push("follows", number);
+    }
     if let Some(retention) = options.retention {
         write_retention(retention, query);
     }

@@ -374,14 +374,30 @@ fn export_without_quorum_is_not_complete() {
     run_test(async {
         let mut cluster = Cluster::start(Setup::with_peers(3)).await;
         let temp = tempfile::tempdir().unwrap();
+        let (peer, data) = (&cluster.peers[0], cluster.peers[0].dir.join("data"));
+        fs::create_dir(&data).unwrap();
+        fs::write(data.join("log"), "text").unwrap();
+        let saved = expect(peer, 0, &format!("folder save {} logs", data.display()));
+        let root = saved.split_whitespace().nth(2).unwrap();
+        cluster.wait_for_status(0, root, "pinned", 3).await;
+        assert_eq!(expect(peer, 0, "cat logs/log"), "text");
+        let plain = add(peer, "name=plain", b"plain").await;
+        cluster.wait_for_status(0, &plain, "pinned", 3).await;
+        expect(peer, 0, &format!("export {}", temp.path().display()));
         cluster.peers[1..].iter_mut().for_each(Peer::kill);
+        for command in ["cat logs/log", "folder diff logs 1", "cat plain"] {
+            let text = expect(&cluster.peers[0], 0, command);
+            assert_eq!(text.matches("outdated content").count(), 1, "{text}");
+        }
+        assert_eq!(expect(&cluster.peers[0], 0, "cat logs@1/log"), "text");
         for command in ["export", "export --check"] {
             let line = format!("{command} {}", temp.path().display());
             assert!(expect(&cluster.peers[0], 4, &line).contains("no quorum"));
         }
         let new = Cluster::start(Setup::with_peers(1)).await;
         let api = format!("http://127.0.0.1:{}", cluster.peers[0].rest_port());
-        for source in [api, temp.path().display().to_string()] {
+        let dir = temp.path().display();
+        for source in [api, dir.to_string(), format!("--only-name plain {dir}")] {
             let text = expect(&new.peers[0], 4, &format!("import {source}"));
             assert!(text.contains(" quorum"), "{text}");
         }

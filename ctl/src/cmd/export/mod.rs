@@ -125,8 +125,15 @@ impl CommandContext {
         }
         self.check_tenant().await?;
         let run = async || {
+            // A peer that lags would select too few pins.
+            let is_selection =
+                !args.cids.is_empty() || args.conditions != ConditionFlags::default();
+            let is_current =
+                !is_selection || self.as_operator().client.latest_trash_info().await.is_ok();
             let selection = self.select_for_export(args).await?;
-            self.as_operator().write_export(dir, args, selection).await
+            self.as_operator()
+                .write_export(dir, args, selection, is_current)
+                .await
         };
         let mut exported = Box::pin(run()).await;
         // The second run is short, because the archives have nearly all blocks.
@@ -172,12 +179,14 @@ impl CommandContext {
         dir: &Path,
         args: &ExportFlags,
         (mut selection, mut selected): (String, Selection),
+        is_current: bool,
     ) -> Result<ExportReport, CommandError> {
         let started_at = Instant::now();
         if let Some(tenant) = &self.tenant {
             selection = format!("tenant {tenant} {selection}").trim_end().to_owned();
         }
         let (mut records, chunks) = self.client.full_backup().await?;
+        records.summary.is_latest &= is_current;
         if selected.has_cids() {
             records.records.clear();
         }

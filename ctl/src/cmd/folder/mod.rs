@@ -129,12 +129,9 @@ impl CommandContext {
                 )?;
             }
             Some(FolderArgs::Diff { name, from, to }) => {
-                warn_if_incomplete(
-                    &name,
-                    client
-                        .folder_version(&name, to.as_deref().unwrap_or("latest"))
-                        .await?,
-                );
+                let selector = to.as_deref().unwrap_or("latest");
+                self.wait_for_versions(&name, selector).await?;
+                warn_if_incomplete(&name, client.folder_version(&name, selector).await?);
                 self.print_stream(
                     client
                         .folder_diff(&name, from.as_deref(), to.as_deref())
@@ -225,9 +222,12 @@ impl CommandContext {
         }
     }
 
-    /// Lets the peer catch up before a command changes something with a version, which must not be an outdated one.
-    async fn wait_for_versions(&self, name: &str) -> Result<(), CommandError> {
+    /// Lets the peer catch up before a command selects a version, which must not be an outdated one.
+    async fn wait_for_versions(&self, name: &str, selector: &str) -> Result<(), CommandError> {
         if self.only_reads {
+            if selector.parse::<u64>().is_err() {
+                self.catch_up_for_names().await;
+            }
             return Ok(());
         }
         match self.client.latest_folder(name).await {
@@ -246,7 +246,7 @@ impl CommandContext {
         let (name, version) = first.split_once('@').unwrap_or((first, "latest"));
         let mut unknown_version = None;
         if check_name(name).is_ok() && !version.is_empty() {
-            self.wait_for_versions(name).await?;
+            self.wait_for_versions(name, version).await?;
             match self.client.folder_version(name, version).await {
                 // The name of a pin can contain "@", too.
                 Err(error) if matches!(error.status(), 400 | 404 | 405) => {
@@ -260,11 +260,8 @@ impl CommandContext {
                     unknown_version = (name != first).then_some(error.into());
                 }
                 found => {
-                    return Ok(Some(with_names(
-                        warn_if_incomplete(name, found?).target,
-                        name,
-                        below,
-                    )));
+                    let found = warn_if_incomplete(name, found?);
+                    return Ok(Some(with_names(found.target, name, below)));
                 }
             }
         } else if version.is_empty() {

@@ -18,7 +18,9 @@ use ipfs_cluster_protocol::{
         add::{AddParams, CidProfile},
         folder::{FolderInfo, Retention, VersionOptions},
         pin::PinOptions,
+        site::VersionInfo,
     },
+    id::Cid,
     site::target_root,
     units::format_size,
 };
@@ -44,6 +46,9 @@ use crate::{
 
 /// Number of versions of a folder whose caches stay, so that one directory can go to several clusters or tenants.
 const CACHES_MAX: usize = 4;
+
+/// Maximum number of rounds of a save. A further one follows if another run has added a version meanwhile.
+const ROUNDS_MAX: u32 = 3;
 
 const NOTES: &str = "\
 To continue after an interruption, repeat the command. The exit code is 4 if a file has changed,
@@ -106,32 +111,35 @@ impl SaveArgs {
         )
     }
 
-    fn read_files(&self, params: &AddParams) -> Result<UploadTree, CommandError> {
-        let failed = |cause: &dyn std::fmt::Display| {
-            CommandError::local(
-                "reading folder",
-                format!("{}: {cause}", self.directory.display()),
-            )
-        };
-        if !fs::metadata(&self.directory)
-            .map_err(|e| failed(&e))?
-            .is_dir()
-        {
-            return Err(failed(&"not a directory")
+    fn unreadable(&self, cause: impl std::fmt::Display) -> CommandError {
+        let cause = format!("{}: {cause}", self.directory.display());
+        CommandError::local("reading folder", cause)
+    }
+
+    fn check_directory(&self) -> Result<(), CommandError> {
+        let meta = fs::metadata(&self.directory).map_err(|e| self.unreadable(e))?;
+        if !meta.is_dir() {
+            return Err(self
+                .unreadable("not a directory")
                 .with_hint("store a single file with `ipfs-cluster-ctl add`"));
         }
+        Ok(())
+    }
+
+    fn read_files(&self, params: &AddParams) -> Result<UploadTree, CommandError> {
         let (mut walk, mut tree) = (self.walk.walk(true, false, params)?, UploadTree::default());
         (walk.dereference_args, tree.problems) = (true, Some(Vec::new()));
         walk.add_path(&self.directory, &mut tree)
-            .map_err(|e| failed(&e))?;
+            .map_err(|e| self.unreadable(e))?;
         note_omitted(std::slice::from_ref(&tree));
         if !self.allow_empty
-            && tree
+            && !tree
                 .uploads
                 .iter()
-                .all(|exact| matches!(exact.entry.content, EntryContent::Directory))
+                .any(|exact| matches!(exact.entry.content, EntryContent::File(_)))
         {
-            return Err(failed(&"no readable files")
+            return Err(self
+                .unreadable("no readable files")
                 .with_hint("check that the disk is mounted, or use --allow-empty"));
         }
         Ok(tree)
@@ -145,6 +153,29 @@ impl SaveArgs {
         Ok(crate::cmd::cache_directory()?
             .join("folders")
             .join(format!("{}-{place}", self.name)))
+    }
+
+    fn read_cache(&self, folder: Option<&FolderInfo>) -> Option<FileCache> {
+        let base = target_root(&folder.filter(|_| !self.read_all)?.newest.target)?;
+        let path = self.cache_directory().ok()?.join(base.to_string());
+        FileCache::from_bytes(&fs::read(path).ok()?)
+    }
+
+    fn keep_cache(&self, report: &UploadReport) {
+        let write = |dir: PathBuf| write_cache(&dir, &report.root.to_string(), &report.cache);
+        if let Err(error) = self.cache_directory().and_then(write) {
+            eprintln!(
+                "warning: the next run reads all files, because the cache was not written: {error}; set XDG_CACHE_HOME"
+            );
+        }
+    }
+}
+
+fn print_traffic(bytes: u64, report: &UploadReport) {
+    let [all, read, sent] = [bytes, report.read_bytes, report.sent_bytes].map(format_size);
+    match report.read_bytes > bytes {
+        true => eprintln!("read {read} in several passes over {all}, sent {sent}"),
+        false => eprintln!("read {read} of {all}, sent {sent}"),
     }
 }
 
@@ -164,6 +195,21 @@ fn with_quota_hint(mut error: Error, folder: Option<&FolderInfo>) -> Error {
         ));
     }
     error
+}
+
+/// Starts the display with the problems of the walk.
+fn display_of(tree: &mut UploadTree) -> UploadDisplay {
+    let mut display = UploadDisplay::new(tree.bytes);
+    for (path, error) in tree.problems.take().into_iter().flatten() {
+        match (error.kind(), error.raw_os_error()) {
+            (io::ErrorKind::InvalidInput, None) => eprintln!(
+                "note: left out {}, a pipe, socket or device",
+                printable(&path.to_string_lossy())
+            ),
+            _ => display.problem(&path, &error.into()),
+        }
+    }
+    display
 }
 
 fn write_cache(directory: &Path, name: &str, cache: &FileCache) -> io::Result<()> {
@@ -190,17 +236,30 @@ impl CommandContext {
     pub(super) async fn save_folder(&self, args: &SaveArgs) -> Result<ExitReason, CommandError> {
         let (params, mut version) = (args.params(None)?, VersionOptions::default());
         (version.message, version.retention) = (args.message.clone(), args.retention.parse()?);
-        let tree = args.read_files(&params)?;
-        let mut display = UploadDisplay::new(tree.bytes);
-        for (path, error) in tree.problems.into_iter().flatten() {
-            match (error.kind(), error.raw_os_error()) {
-                (io::ErrorKind::InvalidInput, None) => eprintln!(
-                    "note: left out {}, a pipe, socket or device",
-                    printable(&path.to_string_lossy())
-                ),
-                _ => display.problem(&path, &error.into()),
+        args.check_directory()?;
+        for round in 1..=ROUNDS_MAX {
+            let saved = self.save_round(args, &params, version.clone(), round);
+            if let Some(reason) = Box::pin(saved).await? {
+                return Ok(reason);
             }
         }
+        eprintln!("next: let only one run save this folder at a time, and save again");
+        Ok(ExitReason::ProblemFound)
+    }
+
+    /// Returns `None` if another run has overtaken this one, whose version is then incomplete.
+    async fn save_round(
+        &self,
+        args: &SaveArgs,
+        params: &AddParams,
+        mut version: VersionOptions,
+        round: u32,
+    ) -> Result<Option<ExitReason>, CommandError> {
+        let before = self.client.latest_folder(&args.name).await?;
+        let follows = before.as_ref().map_or(0, |folder| folder.newest.number);
+        version.follows = Some(follows);
+        let mut tree = args.read_files(params)?;
+        let mut display = display_of(&mut tree);
         version.is_incomplete = display.problems > 0;
         let (retention, lacks_files) = (version.retention, version.is_incomplete);
         let mut job = UploadJob::new(
@@ -208,18 +267,8 @@ impl CommandContext {
             args.params(self.client.cid_profile().await?)?,
             UploadGoal::Folder(args.name.clone(), version),
         );
-        let before = self.client.latest_folder(&args.name).await?;
         let expiry = Expiry::new(self, before.as_ref(), retention).await?;
-        let base = before
-            .as_ref()
-            .and_then(|folder| target_root(&folder.newest.target));
-        let caches = args.cache_directory();
-        let cached = base
-            .filter(|_| !args.read_all)
-            .and_then(|base| fs::read(caches.as_ref().ok()?.join(base.to_string())).ok());
-        job.cache = cached
-            .and_then(|bytes| FileCache::from_bytes(&bytes))
-            .unwrap_or_default();
+        job.cache = args.read_cache(before.as_ref()).unwrap_or_default();
         let mut show = |event| match event {
             // An incomplete version ends no other one.
             UploadEvent::Pinning { is_incomplete, .. } if is_incomplete || lacks_files => Ok(()),
@@ -232,61 +281,66 @@ impl CommandContext {
             .await
             .map_err(|error| with_unpin_hint(with_quota_hint(error, before.as_ref()).into()))?;
         display.bar.finish_and_clear();
-        if let Err(error) = caches
-            .and_then(|directory| write_cache(&directory, &report.root.to_string(), &report.cache))
-        {
+        args.keep_cache(&report);
+        print_traffic(tree.bytes, &report);
+        let (own, folder) = self.find_saved(&args.name, report.root).await?;
+        let is_overtaken = own.incomplete && display.problems == 0;
+        if is_overtaken {
+            let (name, number) = (&args.name, own.number);
             eprintln!(
-                "warning: the next run reads all files, because the cache was not written: {error}; set XDG_CACHE_HOME"
+                "note: another run has saved meanwhile, so {name}@{number} may be outdated, and ends no other version"
             );
+            if round < ROUNDS_MAX {
+                return Ok(None);
+            }
         }
-        let [all, read, sent] = [tree.bytes, report.read_bytes, report.sent_bytes].map(format_size);
-        match report.read_bytes > tree.bytes {
-            true => eprintln!("read {read} in several passes over {all}, sent {sent}"),
-            false => eprintln!("read {read} of {all}, sent {sent}"),
-        }
-        self.print_saved(args, &report, before.as_ref(), &expiry.undo)
-            .await?;
-        if display.problems == 0 {
-            return Ok(ExitReason::Success);
-        }
-        eprintln!(
-            "next: check the {} above, or use --ignore, and save again",
-            counted(display.problems, "path")
-        );
-        Ok(ExitReason::ProblemFound)
-    }
-
-    async fn print_saved(
-        &self,
-        args: &SaveArgs,
-        report: &UploadReport,
-        before: Option<&FolderInfo>,
-        undo: &Undo<'_>,
-    ) -> Result<(), CommandError> {
-        // Another client may have added a version since.
-        let latest = self.client.folder_history(&args.name, u64::MAX, 32).await?;
-        let own = latest
-            .into_iter()
-            .find(|version| target_root(&version.target) == Some(report.root));
-        let gone = || {
-            Error::Upload(format!(
-                "another client has already removed the version with {}",
-                report.root
-            ))
-        };
-        let (own, folder) = own
-            .zip(self.client.folder(&args.name).await?)
-            .ok_or_else(gone)?;
-        let unchanged = before.is_some_and(|before| before.newest.number == own.number);
-        self.encoding.print(&Saved {
+        let saved = Saved {
             name: &args.name,
             version: own.number,
             cid: report.root,
-            unchanged,
+            unchanged: round == 1 && own.number == follows,
             incomplete: own.incomplete,
             read_bytes: report.read_bytes,
             sent_bytes: report.sent_bytes,
-        })?;
+        };
+        self.print_saved(args, &saved, &own)?;
+        let versions = before.map_or(0, |before| {
+            before.versions + u64::from(own.number != follows)
+        });
+        self.print_retention(&folder, versions, &expiry.undo).await;
+        if display.problems > 0 {
+            let paths = counted(display.problems, "path");
+            eprintln!("next: check the {paths} above, or use --ignore, and save again");
+        }
+        Ok((!is_overtaken).then_some(match display.problems > 0 {
+            true => ExitReason::ProblemFound,
+            false => ExitReason::Success,
+        }))
+    }
+
+    /// Returns the newest version with a root. Another client may have added a later one.
+    async fn find_saved(&self, name: &str, root: Cid) -> Result<(VersionInfo, FolderInfo), Error> {
+        let mut latest = self
+            .client
+            .folder_history(name, u64::MAX, 32)
+            .await?
+            .into_iter();
+        let own = latest.find(|version| target_root(&version.target) == Some(root));
+        own.zip(self.client.folder(name).await?).ok_or_else(|| {
+            Error::Upload(format!(
+                "another client has already removed the version with {root}"
+            ))
+        })
+    }
+
+    fn print_saved(
+        &self,
+        args: &SaveArgs,
+        saved: &Saved<'_>,
+        own: &VersionInfo,
+    ) -> Result<(), CommandError> {
+        self.encoding.print(saved)?;
+        let unchanged = saved.unchanged;
         let options = args.params(None)?.options;
         if unchanged && !args.message.is_empty() && args.message != own.message {
             eprintln!("note: the message is not stored, because there is no new version");
@@ -294,20 +348,23 @@ impl CommandContext {
         if unchanged && (args.replication != 0 || !options.metadata.is_empty()) {
             eprintln!("note: without a new version, the options can only add copies and metadata");
         }
-        eprintln!("{}", describe_versions(&folder));
-        let has_expired =
-            before.is_some_and(|before| folder.versions < before.versions + u64::from(!unchanged));
+        Ok(())
+    }
+
+    /// Tells what the retention has left of this many versions.
+    async fn print_retention(&self, folder: &FolderInfo, versions: u64, undo: &Undo<'_>) {
+        eprintln!("{}", describe_versions(folder));
+        let has_expired = folder.versions < versions;
         if has_expired {
             eprintln!("older versions went to the trash");
         }
         if folder.retention != Retention::default() {
-            let removes = async || self.ends_version(&args.name, folder.retention).await;
+            let removes = async || self.ends_version(&folder.name, folder.retention).await;
             Box::pin(undo.announce_pending(removes)).await;
             match has_expired {
                 true => undo.finish_after_expiry().await,
                 false => undo.finish(None).await,
             }
         }
-        Ok(())
     }
 }

@@ -193,6 +193,9 @@ fn missing_files_are_named_and_end_no_version() {
         let peer = &cluster.peers[0];
         fs::create_dir(peer.dir.join("data")).unwrap();
         user.refused(peer, "folder save data photos", "--allow-empty");
+        symlink("disk/file", peer.dir.join("data/latest")).unwrap();
+        user.refused(peer, "folder save data photos", "--allow-empty");
+        fs::remove_file(peer.dir.join("data/latest")).unwrap();
         write(peer, "data/log", "1");
         save(&user, peer, "--keep 1 ");
         write(peer, "data/log", "2");

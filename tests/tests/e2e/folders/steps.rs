@@ -1,22 +1,29 @@
 //! Uploads that send only the missing blocks.
 
-use std::{fs, os::unix::fs::symlink};
+use std::{cell::Cell, fs, os::unix::fs::symlink};
 
+use futures::{FutureExt, StreamExt, stream};
 use ipfs_cluster_ctl::client::{
     Client, Error, ExactEntry, Target,
-    upload::{FileProblem, UploadEvent, UploadGoal, UploadJob},
+    upload::{FileCache, FileProblem, UploadEvent, UploadGoal, UploadJob},
 };
 use ipfs_cluster_protocol::{
     api::{add::AddParams, folder::VersionOptions},
     content::{car::section, options::ImportOptions},
 };
 use ipfs_cluster_tests::{
-    Cluster, Peer, Setup, import_file, random_bytes, tenants::start_with_login,
+    Cluster, Peer, Setup, binary::run_ctl, import_file, random_bytes, tenants::start_with_login,
+    wait_until,
 };
 use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    task::spawn_blocking,
+};
 
 use super::{used_bytes, write, write_data};
-use crate::{cat, run_test};
+use crate::{cat, run_test, sites::LIMIT};
 
 fn client(peer: &Peer) -> Client {
     Client::new(vec![Target::parse(&peer.addresses().rest[0]).unwrap()]).unwrap()
@@ -109,6 +116,27 @@ fn tenant_sees_only_its_blocks_and_pays_for_its_lease() {
 }
 
 #[test]
+fn lease_of_a_tenant_ends_with_its_base() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let (peer, port) = (&cluster.peers[0], cluster.peers[0].rest_port());
+        let alice = operator.tenant(peer, "alice", "--max-size 3MB");
+        write_data(peer);
+        alice.ctl(peer, "folder save data photos");
+        let lease = alice.call(port, "POST /uploads?folder=photos", "{}").await;
+        let lease: Value = lease.json().unwrap();
+        let renew = format!("POST /uploads/{}/missing", lease["id"].as_str().unwrap());
+        assert_eq!(alice.call(port, &renew, "[]").await.status, 200);
+        alice.ctl(peer, "folder rm photos");
+        wait_until("the end of the lease", LIMIT, || async {
+            let status = alice.call(port, &renew, "[]").await.status;
+            (status == 404).then_some(()).ok_or(status)
+        })
+        .await;
+    });
+}
+
+#[test]
 fn interrupted_upload_continues_after_a_collection() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
@@ -174,6 +202,71 @@ fn files_that_change_or_vanish_during_a_run_are_named() {
                 .newest
                 .incomplete
         );
+    });
+}
+
+/// Saves the directory `data` through a proxy that lets another run add a file and save it first.
+#[test]
+fn overtaken_run_ends_no_version_and_saves_again() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let data = peer.dir.join("data").display().to_string();
+        write(peer, "data/old", "old");
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let host = listener.local_addr().unwrap().to_string();
+        let save = ["folder", "save", "--keep=1", &data, "photos"].map(str::to_owned);
+        let other = save.clone();
+        let slow = spawn_blocking(move || run_ctl(&host, &save.each_ref().map(String::as_str)));
+        let has_overtaken = Cell::new(false);
+        let relay = async |mut client: TcpStream| {
+            let mut server = TcpStream::connect(("127.0.0.1", peer.rest_port())).await?;
+            let ((mut requests, mut to_client), (mut responses, mut to_server)) =
+                (client.split(), server.split());
+            let forward = async {
+                let mut bytes = vec![0; 65_536];
+                while let count @ 1.. = requests.read(&mut bytes).await? {
+                    if bytes.starts_with(b"POST /uploads") && !has_overtaken.replace(true) {
+                        write(peer, "data/new", "new");
+                        assert_eq!(peer.ctl(&other.each_ref().map(String::as_str)).0, 0);
+                    }
+                    to_server.write_all(&bytes[..count]).await?;
+                }
+                to_server.shutdown().await
+            };
+            tokio::try_join!(forward, tokio::io::copy(&mut responses, &mut to_client))
+        };
+        let clients = stream::unfold(listener, async |it| Some((it.accept().await.ok()?.0, it)));
+        let (code, out, err) = tokio::select! {
+            saved = slow => saved.unwrap(),
+            () = clients.for_each_concurrent(None, |client| relay(client).map(drop)) => panic!("no proxy"),
+        };
+        assert!(code == 0 && out.starts_with("saved photos@3"), "{out}{err}");
+        assert!(err.contains("photos@2 may be outdated"), "{err}");
+        assert_eq!(peer.ctl(&["cat", "photos/new"]).1, "new");
+    });
+}
+
+#[test]
+fn cache_keeps_no_outdated_attributes() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, client) = (&cluster.peers[0], client(&cluster.peers[0]));
+        write(peer, "data/log", "text");
+        let save = async |mode, cache| {
+            let (mut log, mut params) = (entry(peer, "data/log"), AddParams::default());
+            (log.entry.attributes.mode, params.tuning.preserve_mode) = (Some(mode), true);
+            let goal = UploadGoal::Folder("logs".into(), VersionOptions::default());
+            let mut job = UploadJob::new(vec![log], params, goal);
+            job.cache = cache;
+            client.upload(job, &mut |_| Ok(())).await.unwrap()
+        };
+        let cached = wait_until("a run without reads", LIMIT, || async {
+            let report = save(0o644, save(0o644, FileCache::default()).await.cache).await;
+            (report.read_bytes == 0).then_some(report).ok_or("read")
+        })
+        .await;
+        assert_ne!(save(0o600, cached.cache).await.root, cached.root);
     });
 }
 

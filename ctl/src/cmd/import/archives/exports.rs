@@ -345,7 +345,7 @@ impl CommandContext {
                     continue;
                 };
                 override_factors(&mut exported.pin, &job.options);
-                if part.takes_expired {
+                if part.names_cids {
                     let revive = || remove_expiry(&mut exported.pin, of_line);
                     import.uploader.bar.suspend(revive);
                 }
@@ -371,6 +371,12 @@ impl CommandContext {
             }
         }
         import.finish(export);
+        if !export.backup.records.summary.is_latest && !part.names_cids {
+            let problem = format!("{} was written without a quorum", export.dir.display());
+            let next =
+                "the latest writes may be missing; repeat the backup if the old cluster recovers";
+            account.add_gap(0, problem, next);
+        }
         // Earlier rules would reject the pins that the cluster had in spite of them.
         self.import_records(job, export, part.folders, account)
             .await?;
@@ -392,12 +398,6 @@ impl CommandContext {
         let is_whole = folders.is_none();
         let records = &mut folders.unwrap_or_else(|| export.backup.records.clone());
         self.prepare_records(records)?;
-        if !records.summary.is_latest {
-            let problem = format!("{} was written without a quorum", export.dir.display());
-            let next =
-                "the latest writes may be missing; repeat the backup if the old cluster recovers";
-            account.add_gap(0, problem, next);
-        }
         let result = self.restore_records(records, options).await?;
         let pins = export.backup.dir.join(PINS);
         if let Some(error) = result.errors.first() {

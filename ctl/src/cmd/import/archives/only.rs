@@ -59,8 +59,8 @@ pub(super) struct Part<'a> {
     pub(super) pins: Selection,
     /// Records of the selected folders, or `None` for all records.
     pub(super) folders: Option<RecordBackup>,
-    /// Whether the user has named each CID, and so wants an expired pin, too.
-    pub(super) takes_expired: bool,
+    /// Whether the user has named each CID, and so wants an expired pin, too, and no later one.
+    pub(super) names_cids: bool,
 }
 
 /// Versions with a selected name that have one root.
@@ -272,7 +272,7 @@ impl OnlyFlags {
                 export,
                 pins: Selection::of_tenant(context.tenant.clone()),
                 folders: None,
-                takes_expired: false,
+                names_cids: false,
             };
             return Ok(exports.iter().map(whole).collect());
         }
@@ -301,7 +301,7 @@ impl OnlyFlags {
                     export,
                     pins,
                     folders: Some(folders),
-                    takes_expired: !wanted.cids.is_empty(),
+                    names_cids: !wanted.cids.is_empty(),
                 });
             }
         }

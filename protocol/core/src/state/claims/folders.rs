@@ -45,6 +45,23 @@ pub(super) fn check_folder(deployment: &Deployment) -> Result<(), Rejection> {
     }
 }
 
+/// Returns whether a deployment leaves its version of a folder incomplete. `existing` is that version, unless it is new.
+pub(super) fn is_incomplete(
+    deployment: &Deployment,
+    folder: &Site,
+    existing: Option<&Version>,
+) -> bool {
+    let Some(options) = &deployment.folder else {
+        return false;
+    };
+    let live = folder.history.live;
+    let is_overtaken = live > 0 && options.follows.is_some_and(|number| number != live);
+    options.is_incomplete
+        || existing.map_or(is_overtaken, |version| {
+            version.is_incomplete && (is_overtaken || deployment.number.is_some())
+        })
+}
+
 /// Adds the metadata that does not affect the placement, as far as the limits allow. Catalogs select versions by it.
 pub(super) fn take_metadata(spec: &mut PinSpec, from: &PinSpec) {
     let (mut extended, mut metadata) = (spec.clone(), from.metadata.clone());
@@ -101,11 +118,11 @@ impl CommandContext<'_> {
         folder: &mut Site,
         newest: &Version,
         options: &VersionOptions,
-        is_restored: bool,
+        is_incomplete: bool,
     ) -> Result<(), StoreError> {
         let mut newest = Version {
             replaced_at: None,
-            is_incomplete: options.is_incomplete || is_restored && newest.is_incomplete,
+            is_incomplete,
             ..newest.clone()
         };
         if folder.history.live != newest.number {

@@ -64,6 +64,15 @@ fn save(n: u8, is_incomplete: bool) -> Vec<Command> {
     ]
 }
 
+fn save_after(n: u8, number: u64) -> Vec<Command> {
+    let mut version = Deployment::new(KEY.to_owned(), target(n));
+    version.folder.get_or_insert_default().follows = Some(number);
+    vec![
+        upload(n, 30, (n - 1, 1), Some(KEY)),
+        of_tenant(ClaimCommand::Deploy(version)),
+    ]
+}
+
 fn retain(count: u64, seconds: u64) -> Command {
     of_tenant(ClaimCommand::Retain(
         KEY.to_owned(),
@@ -124,7 +133,8 @@ fn versions_after(state: &mut TestState, commands: Vec<Command>, newest: u8) -> 
 
 pub(super) fn any_commands(now: u64) -> impl Strategy<Value = Vec<Command>> {
     (0..19, 1..4_u8, 0..3_u8).prop_map(move |(kind, n, other)| match kind {
-        0..=3 => save(n, other == 0),
+        0..=2 => save(n, other == 0),
+        3 => save_after(n, other.into()),
         4 => vec![with_id(1, retain(other.into(), (n - 1).into()))],
         5 | 6 => vec![expire(n, now)],
         7 => vec![lease(n, other.into())],
@@ -191,6 +201,22 @@ fn age_counts_from_the_replacement_and_spares_the_newest_version() {
     assert_eq!(versions_after(state, vec![retain(2, 100)], 3), [2, 3]);
     assert_eq!(versions_after(state, vec![retain(0, 100)], 3), [3]);
     assert_eq!(bytes(state), 30);
+}
+
+#[test]
+fn overtaken_version_ends_no_other_until_a_current_list_confirms_it() {
+    let state = &mut with_quota(40);
+    versions_after(state, [save_after(1, 0), vec![retain(1, 0)]].concat(), 1);
+    // The second command of each pair repeats one whose response was lost.
+    for (n, follows, kept) in [
+        (2, 1, &[2][..]),
+        (2, 1, &[2]),
+        (3, 1, &[2, 3]),
+        (3, 1, &[2, 3]),
+        (3, 3, &[3]),
+    ] {
+        assert_eq!(versions_after(state, save_after(n, follows), n), kept);
+    }
 }
 
 #[test]
