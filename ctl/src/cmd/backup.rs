@@ -30,7 +30,7 @@ use serde::Serialize;
 
 use self::{
     former::{FormerFiles, Lists},
-    links::{is_stream, target},
+    links::{is_stream, open_stream, target},
 };
 pub(super) use self::{
     links::place_of_backup,
@@ -300,7 +300,7 @@ impl CommandContext {
 async fn backup_into(pins: Pins, path: PathBuf) -> Result<BackupReport, CommandError> {
     let name = path.display().to_string();
     let failed = |e: io::Error| CommandError::local("writing the backup", format!("{name}: {e}"));
-    let file = File::create(&path).map_err(failed)?;
+    let file = open_stream(&path).map_err(failed)?;
     let (report, file) = write_pins(pins, file, path).await?;
     if file.metadata().is_ok_and(|target| target.is_file()) {
         file.sync_all().map_err(failed)?;

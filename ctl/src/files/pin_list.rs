@@ -28,7 +28,7 @@ pub fn is_stand_in(claim: &ClaimInfo) -> bool {
     claim.owner.kind == "backup"
 }
 
-/// Keeps only the stand-ins. A folder would not end one that has the name of a tree with the same root.
+/// Keeps only the claims that restored versions will end. Those of a folder would not end one with the name of a tree.
 fn keep_stand_ins(saved: &mut Vec<ClaimInfo>, is_wanted: impl Fn(&ClaimInfo) -> bool) {
     saved.retain(|claim| is_stand_in(claim) && is_wanted(claim));
     for claim in saved.iter_mut().filter(|claim| claim.name == TREE_NAME) {

@@ -385,7 +385,7 @@ pub(crate) fn names_write(step: &str) -> bool {
 mod tests {
     use super::Loss;
 
-    /// They only have the number of such pins, so they must use the statement that is true of all of them.
+    /// Both only have the number of such pins, so they must use the statement that is true of all of them.
     #[test]
     fn alert_rule_and_console_quote_the_weaker_loss() {
         for text in [

@@ -10,7 +10,10 @@ use ipfs_cluster_core::{
     codec::DecodeError,
     limited_token::LimitedToken,
     limits::ROW_BYTES_MAX,
-    records::{Kind, Record, folder::Retention},
+    records::{
+        Kind, Record,
+        folder::{Folder, Retention},
+    },
     stable_hash::StableHasher,
     state::ROW_FORMAT,
     tenant::Tenant,
@@ -49,6 +52,14 @@ fn checksum(kind: &str, row: &[u8]) -> [u8; 8] {
 impl SavedRecord {
     /// Converts a row of the state.
     pub fn new(kind: &Kind, row: &[u8]) -> Result<Self, DecodeError> {
+        let of_folder;
+        let mut row = row;
+        if kind.noun == Folder::NOUN {
+            let mut folder: Folder = ROW_FORMAT.decode(row, ROW_BYTES_MAX)?;
+            folder.0.history.unchanged_saves = 0;
+            of_folder = ROW_FORMAT.encode(&folder);
+            row = &of_folder;
+        }
         let mut saved = Self {
             kind: kind.noun.to_owned(),
             about: kind.describe(row)?,

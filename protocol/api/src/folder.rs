@@ -35,6 +35,9 @@ pub struct FolderInfo {
     /// Time from which the age of the oldest version counts. Absent if that is the newest one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_replaced_at: Option<Time>,
+    /// Number that grows with each save, for the parameter `follows` of an upload.
+    #[serde(default)]
+    pub revision: u64,
 }
 
 impl FolderInfo {
@@ -43,6 +46,7 @@ impl FolderInfo {
     pub fn new(folder: Site, newest: VersionInfo, oldest_replaced_at: Option<Timestamp>) -> Self {
         Self {
             name: label(&folder.host).to_owned(),
+            revision: folder.history.revision(),
             tenant: folder.tenant,
             newest,
             versions: folder.history.count,
@@ -132,7 +136,8 @@ pub fn read_options(query: &Query) -> Result<VersionOptions, String> {
     )?;
     options.is_incomplete = query.bool("incomplete", false).map_err(|e| e.to_string())?;
     let follows = query.get_all("follows").next().map(str::parse).transpose();
-    options.follows = follows.map_err(|_| "invalid follows: use the number of a version, or 0")?;
+    options.follows =
+        follows.map_err(|_| "invalid follows: use the revision of the folder, or 0")?;
     query.get("message").clone_into(&mut options.message);
     check_message(&options.message)?;
     Ok(options)

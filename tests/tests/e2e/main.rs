@@ -50,6 +50,7 @@ mod maintenance;
 mod membership;
 mod names;
 mod notifications;
+mod older_runs;
 mod operations;
 mod origins;
 mod other_cluster;

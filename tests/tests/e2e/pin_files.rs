@@ -90,11 +90,13 @@ fn backup_writes_into_pipe_and_link() {
 
         let mut backup = Command::new(ipfs_cluster_tests::binary::ctl());
         backup.args(["--host", &peer.addresses().rest[0], "backup", "/dev/stdout"]);
-        let status = backup
-            .stdout(fs::File::create(path("out")).unwrap())
-            .status();
+        let mut out = fs::File::create(path("out")).unwrap();
+        std::io::Write::write_all(&mut out, b"earlier\n").unwrap();
+        let status = backup.stderr(out.try_clone().unwrap()).stdout(out).status();
         assert!(status.unwrap().success() && !path("out.records").exists());
-        assert!(fs::read_to_string(path("out")).unwrap().contains(&cid));
+        let pins = fs::read_to_string(&target).unwrap();
+        let out = fs::read_to_string(path("out")).unwrap();
+        assert!(out.starts_with(&format!("earlier\n{pins}")), "{out}");
     });
 }
 

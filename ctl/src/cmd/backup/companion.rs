@@ -1,7 +1,6 @@
 //! Files next to a backup. They are separate, because Go IPFS Cluster reads the file of the pins.
 
 use std::{
-    fs,
     io::{self, Write},
     path::{Path, PathBuf},
 };
@@ -11,7 +10,7 @@ use ipfs_cluster_ctl::files::partial_file::{replace_file, with_suffix};
 use ipfs_cluster_protocol::api::input::decode_file;
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{is_stream, target};
+use super::{is_stream, open_stream, target};
 use crate::{cmd::read_input, exit::CommandError};
 
 /// Maximum size of a file in bytes.
@@ -44,7 +43,7 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
         return io::stdout().write_all(text.as_bytes());
     }
     if is_stream(path) {
-        return fs::write(path, text);
+        return open_stream(path)?.write_all(text.as_bytes());
     }
     replace_file(&target(path), text.as_bytes())
 }

@@ -1,7 +1,9 @@
 //! Follows the symbolic links to the files of a backup, which need the same care as other files.
 
 use std::{
-    fs,
+    fs::{self, File},
+    io,
+    os::{fd::AsFd, unix::fs::MetadataExt},
     path::{self, Path, PathBuf},
 };
 
@@ -31,6 +33,18 @@ pub(super) fn target(link: &Path) -> PathBuf {
 /// Returns whether a path stands for standard output, a pipe, a device or a file descriptor.
 pub(super) fn is_stream(path: &Path) -> bool {
     path == Path::new("-") || fs::symlink_metadata(target(path)).is_ok_and(|found| !found.is_file())
+}
+
+/// Opens a stream. The file behind a descriptor keeps what the shell has left in it.
+pub(super) fn open_stream(path: &Path) -> io::Result<File> {
+    let (file, output) = (File::options().append(true).open(path)?, io::stdout());
+    let output = File::from(output.as_fd().try_clone_to_owned()?);
+    let identity = |file: &File| file.metadata().map(|meta| (meta.dev(), meta.ino()));
+    // Standard error may share its position, and would overwrite what passes another descriptor.
+    Ok(match identity(&file)? == identity(&output)? {
+        true => output,
+        false => file,
+    })
 }
 
 /// Returns the path next to which the other parts of a backup are: the target of a link, unless the link has them.

@@ -47,7 +47,7 @@ use crate::{
 /// Number of versions of a folder whose caches stay, so that one directory can go to several clusters or tenants.
 const CACHES_MAX: usize = 4;
 
-/// Maximum number of rounds of a save. A further one follows if another run has added a version meanwhile.
+/// Maximum number of rounds of a save. A further one follows if another run has ended meanwhile.
 const ROUNDS_MAX: u32 = 3;
 
 const NOTES: &str = "\
@@ -256,8 +256,8 @@ impl CommandContext {
         round: u32,
     ) -> Result<Option<ExitReason>, CommandError> {
         let before = self.client.latest_folder(&args.name).await?;
-        let follows = before.as_ref().map_or(0, |folder| folder.newest.number);
-        version.follows = Some(follows);
+        let newest = before.as_ref().map_or(0, |folder| folder.newest.number);
+        version.follows = Some(before.as_ref().map_or(0, |folder| folder.revision));
         let mut tree = args.read_files(params)?;
         let mut display = display_of(&mut tree);
         version.is_incomplete = display.problems > 0;
@@ -298,14 +298,14 @@ impl CommandContext {
             name: &args.name,
             version: own.number,
             cid: report.root,
-            unchanged: round == 1 && own.number == follows,
+            unchanged: round == 1 && own.number == newest,
             incomplete: own.incomplete,
             read_bytes: report.read_bytes,
             sent_bytes: report.sent_bytes,
         };
         self.print_saved(args, &saved, &own)?;
         let versions = before.map_or(0, |before| {
-            before.versions + u64::from(own.number != follows)
+            before.versions + u64::from(own.number != newest)
         });
         self.print_retention(&folder, versions, &expiry.undo).await;
         if display.problems > 0 {

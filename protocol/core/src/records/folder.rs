@@ -141,8 +141,8 @@ pub struct VersionOptions {
     /// Branches of the folder in a backup.
     #[serde(rename = "b", default, skip_serializing_if = "Vec::is_empty")]
     pub branches: Vec<Branch>,
-    /// Number of the newest version when the client began to list its files, or 0. If another one has followed since,
-    /// the list may be outdated, and the new version counts as incomplete.
+    /// Revision of the folder when the client began to list its files, or 0. After another save, the list may be
+    /// outdated, and a new version counts as incomplete.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub follows: Option<u64>,
 }

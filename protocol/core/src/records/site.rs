@@ -127,9 +127,20 @@ pub struct History {
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub open_in: Option<Epoch>,
+    /// Number of the saves that have found a folder unchanged. Backups leave it out, so that they stay unchanged, too.
+    #[serde(rename = "s", default, skip_serializing_if = "is_default")]
+    #[doc(hidden)]
+    pub unchanged_saves: u64,
 }
 
 impl History {
+    /// Returns a number that grows with each save of a folder.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn revision(&self) -> u64 {
+        self.last.saturating_add(self.unchanged_saves)
+    }
+
     /// Returns whether the website has no version.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -54,8 +54,8 @@ pub(super) fn is_incomplete(
     let Some(options) = &deployment.folder else {
         return false;
     };
-    let live = folder.history.live;
-    let is_overtaken = live > 0 && options.follows.is_some_and(|number| number != live);
+    let revision = folder.history.revision();
+    let is_overtaken = revision > 0 && options.follows.is_some_and(|known| known != revision);
     options.is_incomplete
         || existing.map_or(is_overtaken, |version| {
             version.is_incomplete && (is_overtaken || deployment.number.is_some())
@@ -135,6 +135,8 @@ impl CommandContext<'_> {
             if newest.message.is_empty() {
                 newest.message.clone_from(&options.message);
             }
+        } else if options.follows == Some(folder.history.revision()) {
+            folder.history.unchanged_saves += 1;
         }
         folder.history.retention = options.retention.unwrap_or(folder.history.retention);
         self.write_version(&newest)
