@@ -17,7 +17,7 @@ use crate::{
     observe::PeerSnapshot,
     oracle::Round,
     workload::{self, Shared},
-    world::Micros,
+    world::{HostId, Micros},
 };
 
 /// Interval between two checks.
@@ -232,7 +232,7 @@ impl Run {
             match end {
                 Some(Some((_, Outcome::Acknowledged))) => continue,
                 // A node removes nothing while one of its pins lacks blocks that faults have destroyed.
-                Some(Some(_)) if !self.lost_uploads.is_empty() => continue,
+                Some(Some(_)) if self.has_broken_pin(peer) => continue,
                 Some(None) => {}
                 _ => (self.workload).send_action(&self.sim, peer, Action::CollectGarbage),
             }
@@ -240,6 +240,20 @@ impl Run {
             result = Err(violated("garbage-collected", message));
         }
         result
+    }
+
+    fn has_broken_pin(&self, peer: HostId) -> bool {
+        let hosts = self.cluster.hosts_by_peer();
+        let holds = |pin: &Pin| {
+            hosts
+                .iter()
+                .any(|(id, host)| *host == peer && pin.is_held_by(id))
+        };
+        let mut pins = self
+            .newest_snapshot()
+            .into_iter()
+            .flat_map(|view| &view.pins);
+        !self.lost_uploads.is_empty() || pins.any(|pin| holds(pin) && self.is_of_failed_upload(pin))
     }
 
     fn check_claimed_readable(&self) -> Result<(), Violation> {
