@@ -147,12 +147,11 @@ impl Cluster {
                     report
                 }
             };
-            // Both would report the same copies.
-            if let Some(fault) = self.0.monitor.uncounted_store(&peer)
-                && matches!(&fault, StoreFault::Shared(first) if members.iter().any(|it| it.peer == *first))
+            // A copy in a shared store must not count twice.
+            if let Some(StoreFault::Shared(first)) = self.0.monitor.uncounted_store(&peer)
+                && members.iter().any(|member| member.peer == first)
             {
-                report = PeerVerification::new(peer.clone(), VerifyState::Unknown);
-                report.error = fault.describe();
+                (report.copies.whole, report.copies.repaired) = (0, 0);
             }
             report.name = name_of(&peer, members);
             report

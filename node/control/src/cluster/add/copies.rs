@@ -468,8 +468,13 @@ impl<'a> CopyCheck<'a> {
         let mut repeat_at = Some(last_progress + REPEAT_TIME);
         loop {
             // The status of a peer outlasts its IPFS node.
-            let fault = self.cluster.monitor().uncounted_store(&peer);
-            let is_usable = matches!(fault, None | Some(StoreFault::Shared(_)));
+            let monitor = self.cluster.monitor();
+            let is_usable = match monitor.uncounted_store(&peer) {
+                Some(StoreFault::Shared(_)) => monitor
+                    .last_ping(&peer)
+                    .is_some_and(|ping| ping.ipfs_error.is_none()),
+                fault => fault.is_none(),
+            };
             let attempts = self.attempts(pin, &peer).await.filter(|_| is_usable);
             let is_needed = !has_copy.load(Ordering::Relaxed);
             if let Some(attempts) = &attempts {
