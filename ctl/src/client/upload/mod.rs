@@ -384,7 +384,7 @@ impl Client {
         events: &Events<'_>,
     ) -> Result<Option<UploadReport>, Error> {
         let path = format!("/uploads?{}", job.query());
-        let (key, is_folder) = (job.key(), job.is_folder());
+        let (mut key, is_folder) = (job.key(), job.is_folder());
         let mut attempts = Attempts::new(job.bytes());
         let (mut known, mut open, mut resume) = (Some(&job.cache), None, true);
         let (mut read_bytes, sent_bytes) = (0, &AtomicU64::new(0));
@@ -438,7 +438,9 @@ impl Client {
                     (known, open) = (None, Some(lease));
                 }
                 // Two runs of one command must not take the upload from each other in turn.
-                404 => resume = false,
+                404 if resume => resume = false,
+                // Nor may each later run take it.
+                404 => key = !job.key(),
                 // The quota may suffice without the outdated blocks of the earlier run.
                 409 if lease.is_resumed => {}
                 500 => {

@@ -50,7 +50,9 @@ pub(super) fn open_stream(path: &Path) -> io::Result<File> {
 /// Returns the path next to which the other parts of a backup are: the target of a link, unless the link has them.
 pub(in crate::cmd) fn place_of_backup(pins: &Path) -> PathBuf {
     let mut suffixes = SUFFIXES.into_iter().filter(|suffix| !suffix.is_empty());
-    match is_stream(pins) || suffixes.any(|suffix| with_suffix(pins, suffix).exists()) {
+    match is_stream(pins)
+        || suffixes.any(|suffix| fs::symlink_metadata(with_suffix(pins, suffix)).is_ok())
+    {
         true => pins.to_owned(),
         false => target(pins),
     }

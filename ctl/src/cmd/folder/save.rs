@@ -162,7 +162,12 @@ impl SaveArgs {
     }
 
     fn keep_cache(&self, report: &UploadReport) {
-        let write = |dir: PathBuf| write_cache(&dir, &report.root.to_string(), &report.cache);
+        let write = |dir: PathBuf| match write_cache(&dir, &report.root.to_string(), &report.cache)
+        {
+            // Another run has renamed or removed a file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && dir.is_dir() => Ok(()),
+            written => written,
+        };
         if let Err(error) = self.cache_directory().and_then(write) {
             eprintln!(
                 "warning: the next run reads all files, because the cache was not written: {error}; set XDG_CACHE_HOME"
