@@ -35,7 +35,7 @@ pub struct FolderInfo {
     /// Time from which the age of the oldest version counts. Absent if that is the newest one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_replaced_at: Option<Time>,
-    /// Number that grows with each save, for the parameter `follows` of an upload.
+    /// Number for the parameter `follows`. It grows with each version, and with each unchanged upload that names it.
     #[serde(default)]
     pub revision: u64,
 }

@@ -134,7 +134,7 @@ pub struct History {
 }
 
 impl History {
-    /// Returns a number that grows with each save of a folder.
+    /// Returns a number that grows with each version of a folder, and with each unchanged save that names it.
     #[doc(hidden)]
     #[must_use]
     pub fn revision(&self) -> u64 {

@@ -135,11 +135,7 @@ impl CommandContext<'_> {
             if newest.message.is_empty() {
                 newest.message.clone_from(&options.message);
             }
-        } else if !is_tree(&folder.host)
-            && options
-                .follows
-                .is_none_or(|known| known == folder.history.revision())
-        {
+        } else if options.follows == Some(folder.history.revision()) {
             folder.history.unchanged_saves += 1;
         }
         folder.history.retention = options.retention.unwrap_or(folder.history.retention);

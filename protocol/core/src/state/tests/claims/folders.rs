@@ -222,7 +222,7 @@ fn overtaken_version_ends_no_other_until_a_current_list_confirms_it() {
 #[test]
 fn unchanged_save_overtakes_an_earlier_run() {
     let state = &mut with_quota(40);
-    let commands = [save_after(1, 0), vec![retain(1, 0)], save(1, false)];
+    let commands = [save_after(1, 0), vec![retain(1, 0)], save_after(1, 1)];
     assert_eq!(versions_after(state, commands.concat(), 1), [1]);
     assert_eq!(versions_after(state, save_after(2, 1), 2), [1, 2]);
     assert_eq!(versions_after(state, save_after(2, 3), 2), [2]);
