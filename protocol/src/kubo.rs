@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Start of the data of a ticket.
-const TICKET_PREFIX: &str = "ipfs-cluster-unpin-";
+const TICKET_PREFIX: &str = "ipfs-cluster-";
 /// Start of the data of a guard.
 const GUARD_PREFIX: &str = "ipfs-cluster-guard-";
 /// Length of the hash of a large guard. Its rarity lets a client find guards in a list of pins.
@@ -34,13 +34,21 @@ pub fn spared_entry() -> (String, String) {
     )
 }
 
-/// Direct pin that permits one request to unpin a CID.
+/// Request that a [`Ticket`] permits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Permit {
+    Unpin,
+    DirectPin,
+}
+
+/// Direct pin that permits one request for a CID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket {
     /// Hash of that CID.
     pub key: u128,
     /// Random number of the request.
     pub nonce: u64,
+    pub permit: Permit,
 }
 
 impl Ticket {
@@ -53,7 +61,11 @@ impl Ticket {
     /// Returns its inline CID. The data always fits.
     #[must_use]
     pub fn cid(self) -> Cid {
-        let data = format!("{TICKET_PREFIX}{:x}-{:x}", self.key, self.nonce);
+        let permit = match self.permit {
+            Permit::Unpin => "unpin",
+            Permit::DirectPin => "pin",
+        };
+        let data = format!("{TICKET_PREFIX}{permit}-{:x}-{:x}", self.key, self.nonce);
         let cid = build_cid(1, RAW, IDENTITY, data.len(), data.as_bytes());
         cid.unwrap_or(Cid(WideCid::default()))
     }
@@ -62,12 +74,11 @@ impl Ticket {
     #[must_use]
     pub fn parse(pin: Cid) -> Option<Self> {
         let text = str::from_utf8(inline_data(&pin)?).ok()?;
-        let (key, nonce) = text.strip_prefix(TICKET_PREFIX)?.split_once('-')?;
-        let ticket = Self {
-            key: u128::from_str_radix(key, 16).ok()?,
-            nonce: u64::from_str_radix(nonce, 16).ok()?,
-        };
-        (ticket.cid() == pin).then_some(ticket)
+        let mut numbers = text.strip_prefix(TICKET_PREFIX)?.split('-').skip(1);
+        let key = u128::from_str_radix(numbers.next()?, 16).ok()?;
+        let nonce = u64::from_str_radix(numbers.next()?, 16).ok()?;
+        let tickets = [Permit::Unpin, Permit::DirectPin].map(|permit| Self { key, nonce, permit });
+        tickets.into_iter().find(|ticket| ticket.cid() == pin)
     }
 }
 
@@ -136,10 +147,11 @@ mod tests {
     fn tickets_and_guards_are_recognized() {
         let content = build_cid(1, DAG_PB, 0x12, GUARD_DIGEST_BYTES, b"").unwrap();
         assert!(!is_reserved(content) && !is_guard(content, b""));
-        for nonce in [0, u64::MAX] {
+        for (nonce, permit) in [(0, Permit::DirectPin), (u64::MAX, Permit::Unpin)] {
             let ticket = Ticket {
                 key: u128::from(nonce) << 64,
                 nonce,
+                permit,
             };
             assert_eq!(Ticket::parse(ticket.cid()), Some(ticket));
             for links in [1, 100] {

@@ -277,6 +277,48 @@ pub(crate) fn late_pin_removes_no_pin() {
     });
 }
 
+/// Kubo removes a direct pin before it writes it again, and may crash in between.
+pub(crate) fn late_direct_pin_replaces_no_pin() {
+    run_test(async {
+        for is_replaced in [false, true] {
+            let kubo = KuboDaemon::offline();
+            let mut relay = Relay::start(&kubo).await;
+            let mut cluster = start_peer(&relay).await;
+            let cid = http::ipfs_add(kubo.api_port(), "pin=false", &random_bytes(1000)).await;
+            let pin = |cluster: &Cluster, name| {
+                let add = [
+                    "pin",
+                    "add",
+                    "--no-status",
+                    "--mode=direct",
+                    "--name",
+                    name,
+                    &cid,
+                ];
+                assert_eq!(cluster.peers[0].ctl(&add).0, 0);
+            };
+            relay.keep("name=late");
+            relay.refuse(Some("name=late"));
+            pin(&cluster, "late");
+            let request = relay.request().await;
+            if is_replaced {
+                cluster.peers[0].kill();
+                cluster = start_peer(&relay).await;
+            }
+            pin(&cluster, "current");
+            cluster.peers[0].ctl(&["recover", &cid]);
+            cluster.wait_for_status(0, &cid, "pinned", 1).await;
+            let mut late = deliver(&kubo, &request).await;
+            let mut response = Vec::new();
+            while !response.ends_with(b"\r\n0\r\n") {
+                response.push(late.read_u8().await.unwrap());
+            }
+            let pins = kubo.run(&["pin", "ls", "--names", "--type=direct"]);
+            assert!(pins.contains(&format!("{cid} direct current")), "{pins}");
+        }
+    });
+}
+
 /// Only its block shows that a large guard is one.
 pub(crate) fn leftover_guard_is_no_content() {
     run_test(async {

@@ -288,6 +288,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         late_requests::late_pin_removes_no_pin,
     ),
     (
+        "late_direct_pin_on_kubo_replaces_no_pin",
+        KUBO,
+        late_requests::late_direct_pin_replaces_no_pin,
+    ),
+    (
         "failed_request_reveals_a_dead_kubo",
         KUBO,
         late_requests::failed_request_reveals_a_dead_node,

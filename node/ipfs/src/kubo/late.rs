@@ -2,8 +2,8 @@
 //!
 //! A proxy can deliver such a request at any time, also when another client has taken the place of its sender. A plain
 //! `pin/rm` or a canceled `pin/add` would then remove a newer pin, and a collection of Kubo would delete its blocks. So an
-//! unpin needs one of the [`tickets`], and a pin starts as one of the [`guards`]. Both are pins of their own, which any client
-//! recognizes in the list of Kubo, and may remove at any time.
+//! unpin or a direct pin needs one of the [`tickets`], and a recursive pin starts as one of the [`guards`]. Both are pins of their
+//! own, which any client recognizes in the list of Kubo, and may revoke at any time.
 //!
 //! **Invariant:** this client reports a pin only if no earlier request can remove it. It stores nothing for that outside Kubo.
 
@@ -18,6 +18,7 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
+    api::failure::NOT_FROM_NODE,
     id::Cid,
     kubo::{Ticket, is_reserved, may_be_guard},
     pin::PinMode,
@@ -43,33 +44,27 @@ pub(super) struct LateRequests {
     pub(super) found_tickets: OnceCell<()>,
     /// Held while a task removes tickets and guards.
     tidying: tokio::sync::Mutex<()>,
-    /// Whether the node ignores further arguments, as a stub for benchmarks does. It then gets plain requests.
-    takes_one_argument: AtomicBool,
+    /// Whether the node has handled both arguments of the latest request with two.
+    takes_all_arguments: AtomicBool,
+    /// Whether the node ignores further arguments and has no blocks to lose, as a stub for benchmarks. It gets plain requests.
+    is_stub: AtomicBool,
 }
 
 #[derive(Deserialize)]
-struct PinRmResponse {
+struct PinsResponse {
     #[serde(rename = "Pins")]
     pins: Option<Vec<String>>,
 }
 
-impl LateRequests {
-    pub(super) fn takes_one_argument(&self) -> bool {
-        self.takes_one_argument.load(Ordering::Relaxed)
-    }
+#[derive(Deserialize)]
+struct BlockStatResponse {
+    #[serde(rename = "Key")]
+    key: Option<String>,
+}
 
-    /// Returns whether the result of a request with several arguments shows that the node has handled only the first one.
-    fn has_only_first(&self, first: Cid, response: PinRmResponse) -> bool {
-        let is_first =
-            matches!(response.pins.as_deref(), Some([only]) if only.parse() == Ok(first));
-        if is_first && !self.takes_one_argument.swap(true, Ordering::Relaxed) {
-            let hint = "use Kubo, and let each proxy before it pass all arguments of a request";
-            tracing::warn!(
-                hint,
-                "IPFS node ignores arguments, so late requests can remove pins"
-            );
-        }
-        is_first
+impl LateRequests {
+    pub(super) fn is_stub(&self) -> bool {
+        self.is_stub.load(Ordering::Relaxed)
     }
 
     /// Remembers a listed ticket or guard.
@@ -99,6 +94,33 @@ impl Drop for RunningList {
 }
 
 impl Kubo {
+    /// Checks the result of a request with two arguments. Fails if only one has reached a node with blocks.
+    async fn check_arguments(&self, own: Cid, response: PinsResponse) -> Result<(), IpfsError> {
+        let takes_all = response.pins.is_none_or(|pins| pins.len() != 1);
+        (self.late.takes_all_arguments).store(takes_all, Ordering::Relaxed);
+        if takes_all {
+            return Ok(());
+        }
+        let command = Command::new("block/stat").with_hidden_argument(own);
+        let stat = self.rpc.post_json(command, self.timeouts.request).await;
+        // Kubo never fails at an own block, and only the node itself sends a message with this status.
+        let has_no_blocks = match stat {
+            Ok(BlockStatResponse { key }) => key.is_none(),
+            Err(IpfsError::Rejected(text)) => text.contains("Code: 500."),
+            Err(_) => false,
+        };
+        if !has_no_blocks {
+            return Err(IpfsError::Rejected(format!(
+                "{NOT_FROM_NODE}: Kubo receives only one argument; let each proxy before it pass all of them"
+            )));
+        }
+        if !self.late.is_stub.swap(true, Ordering::Relaxed) {
+            let hint = "use Kubo or the embedded node for real content";
+            tracing::warn!(hint, "IPFS node ignores arguments and has no blocks");
+        }
+        Ok(())
+    }
+
     /// Removes a ticket or a guard. Returns whether Kubo had it.
     async fn remove_own_pin(&self, pin: Cid) -> Result<bool, IpfsError> {
         let command = Command::new("pin/rm").with_hidden_argument(pin);

@@ -87,6 +87,14 @@ fn pin_error(error: IpfsError) -> IpfsError {
     }
 }
 
+/// Returns whether the result of a `pin/add` shows that the request has no further effect.
+pub(super) fn has_ended(pinned: &Result<(), IpfsError>) -> bool {
+    !matches!(
+        pinned,
+        Err(IpfsError::Stalled(_) | IpfsError::Unreachable(_))
+    )
+}
+
 impl Kubo {
     /// Returns whether pins can have names, as in Kubo since version 0.26. The last version of
     /// js-ipfs is 0.18. After an error, the next call repeats the request.
@@ -128,37 +136,43 @@ impl Kubo {
         progress: &mut (dyn FnMut(PinProgress) + Send),
     ) -> Result<(), IpfsError> {
         // Only a node with names removes an existing pin.
-        if self.has_pin_names().await != Ok(false) {
-            self.search_root(request.cid).await?;
-            if request.mode == PinMode::Recursive && !self.late.takes_one_argument() {
-                return Box::pin(self.add_guarded_pin(request, progress)).await;
-            }
-            if request.mode == PinMode::Direct
-                && self.stored_pin_mode(request.cid).await? == Some(PinMode::Direct)
-                && matches!(
-                    self.read_stored(&request.cid).await,
-                    Ok(BlockState::Whole(_))
-                )
-            {
-                return Ok(());
-            }
+        if self.has_pin_names().await == Ok(false) {
+            return self.send_pin(request, None, progress).await;
         }
-        self.send_pin(request, None, progress).await
+        self.search_root(request.cid).await?;
+        match request.mode {
+            PinMode::Recursive if self.late.is_stub() => {
+                self.send_pin(request, None, progress).await
+            }
+            PinMode::Recursive => Box::pin(self.add_guarded_pin(request, progress)).await,
+            PinMode::Direct
+                if self.stored_pin_mode(request.cid).await? == Some(PinMode::Direct)
+                    && matches!(
+                        self.read_stored(&request.cid).await,
+                        Ok(BlockState::Whole(_))
+                    ) =>
+            {
+                Ok(())
+            }
+            PinMode::Direct => Box::pin(self.add_direct_pin(request, progress)).await,
+        }
     }
 
-    /// Runs `pin/add` for the content, or for its guard.
+    /// Runs `pin/add`. `own` is the guard that replaces the CID of a recursive pin, or the ticket that precedes a direct one.
     pub(super) async fn send_pin(
         &self,
         request: &NodePinRequest,
-        guard: Option<Cid>,
+        own: Option<Cid>,
         progress: &mut (dyn FnMut(PinProgress) + Send),
     ) -> Result<(), IpfsError> {
         let has_names = self.has_pin_names().await;
-        let command = match guard {
-            Some(guard) => Command::new("pin/add").with_hidden_argument(guard),
-            None => Command::new("pin/add").with_argument("arg", request.cid),
-        };
-        let mut command = command
+        let mut command = own
+            .into_iter()
+            .fold(Command::new("pin/add"), Command::with_hidden_argument);
+        if own.is_none() || request.mode == PinMode::Direct {
+            command = command.with_argument("arg", request.cid);
+        }
+        command = command
             .with_argument("recursive", request.mode == PinMode::Recursive)
             .with_argument("progress", true);
         if !request.name.is_empty() && has_names == Ok(true) {
@@ -167,10 +181,7 @@ impl Kubo {
         let running = self.abandoned.begin(request.cid);
         let response = Box::pin(running.send(self, command, has_names != Ok(false)));
         let pinned = self.follow_pin(response, progress).await;
-        if !matches!(
-            pinned,
-            Err(IpfsError::Stalled(_) | IpfsError::Unreachable(_))
-        ) {
+        if has_ended(&pinned) {
             running.end();
         }
         self.write_check.observe(pinned).map_err(pin_error)

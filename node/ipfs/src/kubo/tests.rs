@@ -9,7 +9,7 @@ use std::{
 use futures::{StreamExt, TryStreamExt};
 use ipfs_cluster_protocol::{
     content::{self, Block},
-    kubo::{Ticket, guard_block},
+    kubo::{Permit, Ticket, guard_block},
 };
 use ipfs_cluster_tests::stubs::http_server::{
     ReceivedRequest, ScriptedConnect, ScriptedServer, Step, addr, chunk, chunked_head, end, plain,
@@ -72,6 +72,11 @@ fn scripted_kubo(steps: impl Fn(&ReceivedRequest) -> Vec<Step> + Send + Sync + '
     kubo(&ScriptedServer::new(steps))
 }
 
+/// Returns the response to an unpin with a ticket.
+fn removed() -> Vec<Step> {
+    plain(200, &format!(r#"{{"Pins":["ticket","{ROOT}"]}}"#))
+}
+
 /// Returns a current Kubo that has the root of each pin.
 fn with_root(
     steps: impl Fn(&ReceivedRequest) -> Vec<Step> + Send + Sync + 'static,
@@ -79,7 +84,7 @@ fn with_root(
     ScriptedServer::new(move |got| match command(&got.target) {
         "version" => recorded("version"),
         "block/stat" => plain(200, "{}"),
-        "pin/rm" => recorded("pin-rm"),
+        "pin/rm" => removed(),
         "block/get" => plain(500, r#"{"Message":"block was not found locally"}"#),
         "pin/update" if got.target.contains("unpin=true") => recorded("pin-update"),
         _ => steps(got),
@@ -226,29 +231,60 @@ async fn pin_add_reports_progress() {
     assert_eq!(reported, [PinProgress { blocks, bytes }]);
 }
 
-#[tokio::test]
-async fn node_that_takes_one_argument_gets_plain_requests() {
+/// Returns a node that handles one argument of each request, and its pins.
+fn with_one_argument(has_blocks: bool, is_last: bool) -> (Kubo, Arc<Mutex<Vec<String>>>) {
     let pins = Arc::new(Mutex::new(Vec::new()));
     let stored = pins.clone();
     let node = scripted_kubo(move |got| {
         match command(&got.target) {
-            "version" | "block/stat" => return recorded("version"),
+            "version" => return recorded("version"),
+            "block/stat" if has_blocks => return plain(200, r#"{"Key":"","Size":1}"#),
             "pin/ls" => return recorded("pin-ls-stream-arg-not-pinned"),
-            "block/get" | "pin/update" => return plain(500, r#"{"Message":"unknown"}"#),
-            _ => {}
+            "pin/add" | "pin/rm" => {}
+            _ => return plain(500, r#"{"Message":"unknown"}"#),
         }
-        let (first, mut pins) = (
-            got.target.split(['=', '&']).nth(1).unwrap(),
-            stored.lock().unwrap(),
-        );
-        pins.retain(|pin| pin != first);
-        pins.extend((command(&got.target) == "pin/add").then(|| first.to_owned()));
-        plain(200, &format!("{{\"Pins\":[\"{first}\"]}}\n"))
+        let mut all = got
+            .target
+            .split(['?', '&'])
+            .filter_map(|it| it.strip_prefix("arg="));
+        let only = if is_last { all.next_back() } else { all.next() }.unwrap();
+        let mut pins = stored.lock().unwrap();
+        pins.retain(|pin| pin != only);
+        pins.extend((command(&got.target) == "pin/add").then(|| only.to_owned()));
+        plain(200, &format!("{{\"Pins\":[\"{only}\"]}}\n"))
     });
-    pin(&node, request(PinMode::Recursive)).await.0.unwrap();
-    assert_eq!(*pins.lock().unwrap(), [ROOT]);
-    without_leftovers(node).unpin(cid(ROOT)).await.unwrap();
-    assert!(pins.lock().unwrap().is_empty());
+    (node, pins)
+}
+
+#[tokio::test]
+async fn stub_without_blocks_gets_plain_requests() {
+    for mode in [PinMode::Recursive, PinMode::Direct] {
+        let (node, pins) = with_one_argument(false, false);
+        pin(&node, request(mode)).await.0.unwrap();
+        assert_eq!(*pins.lock().unwrap(), [ROOT]);
+        without_leftovers(node).unpin(cid(ROOT)).await.unwrap();
+        assert!(pins.lock().unwrap().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn proxy_that_drops_arguments_gets_no_request_that_removes_a_pin() {
+    for is_last in [false, true] {
+        let (node, pins) = with_one_argument(true, is_last);
+        pins.lock().unwrap().push(OTHER.to_owned());
+        for result in [
+            node.unpin(cid(OTHER)).await,
+            pin(&node, request(PinMode::Recursive)).await.0,
+            pin(&node, request(PinMode::Direct)).await.0,
+        ] {
+            let error = result.unwrap_err().to_string();
+            assert!(
+                error.contains("let each proxy before it pass all"),
+                "{error}"
+            );
+        }
+        assert_eq!(*pins.lock().unwrap(), [OTHER]);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -256,6 +292,7 @@ async fn pin_is_unknown_while_an_unpin_of_an_earlier_client_runs() {
     let ticket = Ticket {
         key: Ticket::key_of(cid(ROOT)),
         nonce: 1,
+        permit: Permit::Unpin,
     };
     let requests = serde_json::json!([{"Active": true, "Args": [ticket.cid().to_string(), ROOT]}]);
     let node = scripted_kubo(move |got| match command(&got.target) {
@@ -277,7 +314,12 @@ async fn tickets_and_guards_are_no_content() {
     let (node, content, nonce) = (scripted_kubo(|_| panic!("request")), cid(ROOT), 1);
     for reserved in [
         guard_block(&[content], nonce).unwrap().cid,
-        Ticket { key: 1, nonce }.cid(),
+        Ticket {
+            key: 1,
+            nonce,
+            permit: Permit::DirectPin,
+        }
+        .cid(),
     ] {
         let (result, _) = pin(&node, NodePinRequest::new(reserved, PinMode::Recursive, "")).await;
         assert!(result.unwrap_err().to_string().contains("reserve this CID"));
@@ -289,8 +331,8 @@ async fn pin_name_is_sent_only_if_supported() {
     for (version, expected) in [("0.44.0", "&name=my%20n"), ("0.18.1", "")] {
         let server = ScriptedServer::new(move |got| match &got.target[8..] {
             "version" => plain(200, &format!(r#"{{"Version":"{version}"}}"#)),
-            t if t.starts_with("block/stat") => plain(200, "{}"),
-            _ => recorded("pin-add-progress-local"),
+            t if t.contains("progress=true") => recorded("pin-add-progress-local"),
+            _ => plain(200, "{}"),
         });
         let kubo = kubo(&server);
         for _ in 0..2 {
@@ -298,10 +340,10 @@ async fn pin_name_is_sent_only_if_supported() {
             request.name = "my n".into();
             pin(&kubo, request).await.0.unwrap();
         }
-        let add = format!("pin/add?arg={ROOT}&recursive=false&progress=true{expected}");
+        let add = format!("arg={ROOT}&recursive=false&progress=true{expected}");
         let targets = untagged(&server);
         assert_eq!(
-            targets.iter().filter(|t| **t == add).count(),
+            targets.iter().filter(|t| t.ends_with(&add)).count(),
             2,
             "{targets:?}"
         );
@@ -468,11 +510,12 @@ async fn pin_dials_at_most_ten_origins() {
 
 #[tokio::test]
 async fn error_texts_match_go_cluster() {
-    let server = replay(&[
-        ("pin/ls", "pin-ls-stream-arg-not-pinned"),
-        ("pin/add", "pin-add-direct-over-recursive"),
-        ("resolve", "cat-missing-link"),
-    ]);
+    let server = with_root(|got| match command(&got.target) {
+        "pin/ls" => recorded("pin-ls-stream-arg-not-pinned"),
+        "resolve" => recorded("cat-missing-link"),
+        _ if got.target.contains(ROOT) => recorded("pin-add-direct-over-recursive"),
+        _ => plain(200, "{}"),
+    });
     let node = kubo(&server);
     let error = pin(&node, request(PinMode::Direct)).await.0.unwrap_err();
     assert_eq!(
@@ -524,7 +567,7 @@ async fn unpin_of_unpinned_cid_returns_not_pinned() {
         });
         node.unpin(cid(ROOT)).await
     };
-    unpin(recorded("pin-rm")).await.unwrap();
+    unpin(removed()).await.unwrap();
     for name in ["pin-rm-unpinned", "pin-rm-indirect"] {
         assert_eq!(unpin(recorded(name)).await, Err(IpfsError::NotPinned));
     }

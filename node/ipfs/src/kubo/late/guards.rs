@@ -132,8 +132,11 @@ impl Kubo {
         let command = Command::new("pin/rm")
             .with_hidden_argument(guard)
             .with_hidden_argument(guard);
-        let removed = self.rpc.post_json(command, self.timeouts.request).await;
-        match removed.is_ok_and(|response| self.late.has_only_first(guard, response)) {
+        if let Ok(response) = self.rpc.post_json(command, self.timeouts.request).await {
+            running.is_gone = true;
+            self.check_arguments(guard, response).await?;
+        }
+        match self.late.is_stub() {
             true => self.send_pin(request, None, progress).await,
             false => self.write_check.observe(updated).map(drop),
         }

@@ -1,21 +1,28 @@
-//! Unpins with a request that any client can revoke.
+//! Unpins and adds direct pins with a request that any client can revoke.
 //!
 //! A ticket is a direct pin that the client adds first. `pin/rm TICKET CID` fails at its first argument once the ticket is
 //! gone. Each request has its own ticket, and is sent only after Kubo has confirmed that, so a late ticket permits nothing.
 //! Kubo handles the arguments of a request in their order.
+//!
+//! A direct `pin/add` removes an existing pin before it writes the new one, and a crash can separate the two. `pin/add TICKET CID`
+//! fails once the ticket is a recursive pin. Such a revoked ticket stays, because its request may arrive at any time.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::atomic::Ordering};
 
-use ipfs_cluster_protocol::{id::Cid, kubo::Ticket};
-use serde::de;
+use ipfs_cluster_protocol::{
+    id::Cid,
+    kubo::{Permit, Ticket},
+    pin::PinMode,
+};
 use tokio::time::{Instant, sleep};
 
 use super::{KNOWN_MAX, LateRequests};
 use crate::{
-    IpfsError,
+    IpfsError, NodePinRequest, PinProgress,
     kubo::{
         Kubo,
         abandoned::{GRACE, PAUSE_MAX},
+        pins::has_ended,
         rpc::Command,
     },
 };
@@ -36,7 +43,7 @@ impl Tickets {
         match self.open.len() < KNOWN_MAX {
             true => Ok(()),
             false => Err(IpfsError::Rejected(format!(
-                "Kubo has {KNOWN_MAX} unfinished unpins; let it accept `pin/rm`"
+                "Kubo has {KNOWN_MAX} tickets of unfinished requests; let it accept `pin/rm`, or restart each proxy before it and remove them"
             ))),
         }
     }
@@ -55,10 +62,14 @@ impl Tickets {
             Some(key) => (key, key),
             None => (0, u128::MAX),
         };
-        let bound = |key, nonce| Ticket { key, nonce };
-        let tickets = self.open.range(bound(first, 0)..=bound(last, u64::MAX));
-        tickets.copied().collect()
+        let tickets = self.open.range(unpin_ticket(first, 0)..);
+        Vec::from_iter(tickets.copied().take_while(|ticket| ticket.key <= last))
     }
+}
+
+fn unpin_ticket(key: u128, nonce: u64) -> Ticket {
+    let permit = Permit::Unpin;
+    Ticket { key, nonce, permit }
 }
 
 struct Running<'a> {
@@ -68,9 +79,9 @@ struct Running<'a> {
 }
 
 impl<'a> Running<'a> {
-    fn begin(late: &'a LateRequests, cid: Cid) -> Result<Self, IpfsError> {
+    fn begin(late: &'a LateRequests, cid: Cid, permit: Permit) -> Result<Self, IpfsError> {
         let (key, nonce) = (Ticket::key_of(cid), rand::random());
-        let (mut tickets, ticket) = (late.tickets.lock(), Ticket { key, nonce });
+        let (mut tickets, ticket) = (late.tickets.lock(), Ticket { key, nonce, permit });
         tickets.check_room()?;
         tickets.running.insert(ticket);
         Ok(Self {
@@ -106,26 +117,84 @@ impl Kubo {
         Err(IpfsError::rejected(text))
     }
 
+    /// Returns the open ticket for a request, or `None` for a stub.
+    async fn add_ticket(&self, cid: Cid, permit: Permit) -> Result<Option<Running<'_>>, IpfsError> {
+        if self.late.is_stub() {
+            return Ok(None);
+        }
+        let mut running = Running::begin(&self.late, cid, permit)?;
+        let ticket = running.ticket.cid();
+        let mut add = Command::new("pin/add")
+            .with_hidden_argument(ticket)
+            .with_argument("recursive", false);
+        // A proxy that passes only the last argument would turn the request into a plain one.
+        let is_probe =
+            permit == Permit::DirectPin || !self.late.takes_all_arguments.load(Ordering::Relaxed);
+        if is_probe {
+            add = add.with_hidden_argument(ticket);
+        }
+        let timeout = match permit {
+            Permit::Unpin => self.timeouts.unpin,
+            Permit::DirectPin => self.timeouts.pin,
+        };
+        let added = self.rpc.post_json(add, timeout).await?;
+        if is_probe {
+            let checked = self.check_arguments(ticket, added).await;
+            if checked.is_err() || self.late.is_stub() {
+                self.remove_own_pin(ticket).await?;
+                return checked.map(|()| None);
+            }
+        }
+        running.is_open = true;
+        Ok(Some(running))
+    }
+
     async fn remove_with_ticket(&self, cid: Cid) -> Result<(), IpfsError> {
         let remove = |command: Command| {
             self.rpc
                 .post_json(command.with_argument("arg", cid), self.timeouts.unpin)
         };
-        if !self.late.takes_one_argument() {
-            let mut running = Running::begin(&self.late, cid)?;
-            let ticket = running.ticket.cid();
-            let add = Command::new("pin/add")
-                .with_hidden_argument(ticket)
-                .with_argument("recursive", false);
-            let _: de::IgnoredAny = self.rpc.post_json(add, self.timeouts.unpin).await?;
-            running.is_open = true;
-            let removed = remove(Command::new("pin/rm").with_hidden_argument(ticket)).await;
-            running.is_open = !matches!(removed, Ok(_) | Err(IpfsError::NotPinned));
-            if !self.late.has_only_first(ticket, removed?) {
-                return Ok(());
-            }
+        let Some(mut running) = self.add_ticket(cid, Permit::Unpin).await? else {
+            return remove(Command::new("pin/rm")).await.map(drop);
+        };
+        let ticket = running.ticket.cid();
+        let removed = remove(Command::new("pin/rm").with_hidden_argument(ticket)).await;
+        running.is_open = !matches!(removed, Ok(_) | Err(IpfsError::NotPinned));
+        self.check_arguments(ticket, removed?).await
+    }
+
+    /// Adds a direct pin.
+    pub(in crate::kubo) async fn add_direct_pin(
+        &self,
+        request: &NodePinRequest,
+        progress: &mut (dyn FnMut(PinProgress) + Send),
+    ) -> Result<(), IpfsError> {
+        let added = self.add_ticket(request.cid, Permit::DirectPin).await;
+        let Some(mut running) = added.or_else(|error| self.write_check.observe(Err(error)))? else {
+            return self.send_pin(request, None, progress).await;
+        };
+        let ticket = running.ticket.cid();
+        let pinned = self.send_pin(request, Some(ticket), progress).await;
+        if has_ended(&pinned) {
+            running.is_open = false;
+            // The next list finds a ticket that stays.
+            let _ = self.remove_own_pin(ticket).await;
         }
-        remove(Command::new("pin/rm")).await.map(drop)
+        pinned
+    }
+
+    /// Lets the request of a ticket fail from now on. Returns whether it may have begun already.
+    async fn revoke(&self, ticket: Ticket) -> Result<bool, IpfsError> {
+        let pin = ticket.cid();
+        if ticket.permit == Permit::Unpin {
+            return Ok(!self.remove_own_pin(pin).await?);
+        }
+        // A ticket that is gone has had its request.
+        if self.stored_pin_mode(pin).await? == Some(PinMode::Direct) {
+            let request = NodePinRequest::new(pin, PinMode::Recursive, "");
+            Box::pin(self.add_guarded_pin(&request, &mut drop)).await?;
+        }
+        Ok(true)
     }
 
     /// Returns the tickets of the requests that Kubo runs, or `None` if the node refuses the query.
@@ -143,7 +212,7 @@ impl Kubo {
         // This request waits as long as they do.
         let (started_at, nonce) = (Instant::now(), rand::random());
         if let Err(error @ IpfsError::Unreachable(_)) =
-            self.remove_own_pin(Ticket { key: 0, nonce }.cid()).await
+            self.remove_own_pin(unpin_ticket(0, nonce).cid()).await
         {
             return Err(error);
         }
@@ -155,19 +224,18 @@ impl Kubo {
     pub(super) async fn revoke_tickets(&self, cid: Option<Cid>) -> Result<(), IpfsError> {
         let (open, mut used) = (self.late.tickets.lock().open(cid), BTreeSet::new());
         for ticket in open {
-            match self.remove_own_pin(ticket.cid()).await? {
-                true => self.late.tickets.lock().open.remove(&ticket),
-                false => used.insert(ticket),
+            match self.revoke(ticket).await? {
+                true => used.insert(ticket),
+                false => self.late.tickets.lock().open.remove(&ticket),
             };
         }
-        // The other requests have arrived, and may still run.
         let deadline = Instant::now() + self.timeouts.request;
         while !used.is_empty() {
             match self.active_tickets().await? {
                 Some(active) if !active.iter().any(|it| used.contains(it)) => break,
                 Some(_) if Instant::now() < deadline => sleep(PAUSE_MAX).await,
                 Some(_) => {
-                    let text = "Kubo still runs a canceled `pin rm`; restart it";
+                    let text = "Kubo still runs a canceled `pin rm` or `pin add`; restart it";
                     return Err(IpfsError::Unreachable(text.into()));
                 }
                 None => {
