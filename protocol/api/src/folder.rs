@@ -35,7 +35,7 @@ pub struct FolderInfo {
     /// Time from which the age of the oldest version counts. Absent if that is the newest one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_replaced_at: Option<Time>,
-    /// Number for the parameter `follows`. It grows with each version, and with each unchanged upload that names it.
+    /// Number for the parameter `follows`. It grows with each version, and with each upload that follows it and finds the folder unchanged.
     #[serde(default)]
     pub revision: u64,
 }

@@ -147,6 +147,39 @@ fn save_through_slow_peer_prints_its_undo() {
 }
 
 #[test]
+fn upload_through_slow_peer_follows_the_latest_version() {
+    with_slow_follower(async |leader, slow| {
+        add(leader, "folder=photos&replication=1&local=true", b"first").await;
+        add(slow, "folder=photos", b"next").await;
+        let folder = get(slow, "/folders/photos?consistency=linearizable").await;
+        assert_ne!(folder["newest"]["incomplete"], true, "{folder}");
+    });
+}
+
+#[test]
+fn backup_through_slow_peer_selects_the_latest_pins() {
+    with_slow_follower(async |leader, slow| {
+        let dir = tempfile::tempdir().unwrap();
+        add(leader, "name=report&replication=1&local=true", b"report").await;
+        let backup = format!(
+            "backup --content --name report {}",
+            dir.path().join("copy").display()
+        );
+        assert_prints(slow, 0, &backup, &["1 pin"]);
+    });
+}
+
+#[test]
+fn slow_peer_keeps_the_key_of_a_published_name() {
+    with_slow_follower(async |leader, slow| {
+        run(slow, 0, "key gen blog");
+        let cid = add(slow, "", b"page").await;
+        run(leader, 0, &format!("name publish --key blog {cid}"));
+        assert_prints(slow, 1, "key rm blog", &["its name is published"]);
+    });
+}
+
+#[test]
 fn slow_peer_sets_quota_of_new_tenant() {
     with_slow_follower(async |leader, slow| {
         run(leader, 0, "tenant create acme");

@@ -369,7 +369,7 @@ async fn import(
         AddFormat::Car => car_upload::import(target, &params, parts, outputs).await,
         AddFormat::UnixFs => import_files(target, scratch, params, parts, outputs, api).await,
     };
-    if let Some(text) = imported.as_ref().ok().and_then(|u| u.other_name.as_ref())
+    if let Some(text) = imported.as_ref().ok().and_then(|u| u.warning.as_ref())
         && !matches!(api, UploadApi::Ipfs { .. })
     {
         outputs.warn(text);

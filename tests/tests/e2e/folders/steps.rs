@@ -248,6 +248,28 @@ fn overtaken_run_ends_no_version_and_saves_again() {
 }
 
 #[test]
+fn resumed_upload_without_follows_is_overtaken() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(1)).await;
+        let (peer, port) = (&cluster.peers[0], cluster.peers[0].rest_port());
+        user.add(peer, "folder=photos&keep=1", "first").await;
+        let start = async |body| user.call(port, "POST /uploads?folder=photos", body).await;
+        start("{}").await;
+        let lease: Value = start(r#"{"resume":true}"#).await.json().unwrap();
+        assert_eq!(lease["is_resumed"], true);
+        let step = |step| format!("POST /uploads/{}/{step}", lease["id"].as_str().unwrap());
+        let (root, blocks) = import_file(&"outdated".into(), &ImportOptions::default());
+        let block = section(&root.cid, &blocks[0].data);
+        user.try_call(port, &step("blocks"), &block).await.unwrap();
+        user.add(peer, "folder=photos", "current").await;
+        let end = json!({"root": root.cid, "size": root.dag_size}).to_string();
+        let result = user.call(port, &step("finish"), &end).await.text();
+        assert!(result.contains("photos@3 is incomplete"), "{result}");
+        assert_eq!(user.ctl(peer, "cat photos@2"), "current");
+    });
+}
+
+#[test]
 fn cache_keeps_no_outdated_attributes() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;

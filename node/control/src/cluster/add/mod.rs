@@ -93,9 +93,9 @@ pub struct Uploaded {
     pub commit: Option<Commit>,
     /// Content that only one peer has stored, although the client requested more copies.
     pub single_copy: Option<SingleCopy>,
-    /// Warning if the content already had a pin with another name.
+    /// Warning if the content already had a pin with another name, or if another upload has overtaken a version.
     #[doc(hidden)]
-    pub other_name: Option<String>,
+    pub warning: Option<String>,
 }
 
 impl Uploaded {
@@ -105,7 +105,7 @@ impl Uploaded {
         Self {
             commit: commits.max_by_key(|commit| commit.index),
             single_copy: self.single_copy.or(other.single_copy),
-            other_name: self.other_name.or(other.other_name),
+            warning: self.warning.or(other.warning),
         }
     }
 }
@@ -159,6 +159,8 @@ struct ReplicatedUpload {
     /// Temporary owner of the roots, or `None` if they belong to the operator.
     owner: Option<Owner>,
     purpose: Purpose,
+    /// Revision of the folder at the start of the upload.
+    revision: Option<u64>,
     /// Earlier pin with which the content probably shares blocks.
     base: Option<Box<base::Base>>,
     /// Start of a stream that may still move to the peers of its base.
@@ -262,10 +264,16 @@ impl UploadSession for ReplicatedUpload {
         let mut uploaded = results.try_fold(Uploaded::default(), |all, root| {
             root.map(|root| all.merge(root.into()))
         })?;
-        uploaded.other_name = other_name;
-        if let Purpose::Folder(key, options) = &self.purpose {
+        uploaded.warning = other_name;
+        if let Purpose::Folder(key, requested) = &self.purpose {
+            let (cluster, mut options) = (&self.cluster, requested.clone());
+            options.follows = options.follows.or(self.revision);
             uploaded.commit =
-                Some(Box::pin(self.cluster.commit_version(key, first.cid, options)).await?);
+                Some(Box::pin(cluster.commit_version(key, first.cid, &options)).await?);
+            // A client with `follows` reads the outcome from the folder.
+            if requested.follows.is_none() && !requested.is_incomplete {
+                uploaded.warning = Box::pin(cluster.overtaken_version(key, first.cid)).await;
+            }
         }
         Ok(uploaded)
     }
@@ -291,7 +299,7 @@ impl From<PinnedRoot> for Uploaded {
         Self {
             commit: Some(root.commit),
             single_copy: root.single_copy,
-            other_name: None,
+            warning: None,
         }
     }
 }

@@ -437,7 +437,7 @@ impl ShardedUpload {
         Ok(Uploaded {
             commit: Some(last),
             single_copy,
-            other_name: None,
+            warning: None,
         })
     }
 

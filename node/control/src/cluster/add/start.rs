@@ -186,6 +186,7 @@ impl Cluster {
         self.check_not_fenced()?;
         let owner =
             Box::pin(self.prepare_version(&purpose, &mut params, nearby.base.as_deref())).await?;
+        let revision = Box::pin(self.folder_revision(&purpose)).await?;
         let quota = self.upload_quota(&params, purpose.host()).await?;
         let is_version = !matches!(purpose, Purpose::Files(_));
         if !is_version {
@@ -196,6 +197,7 @@ impl Cluster {
         upload.size = upload.size.with_quota(quota);
         upload.base = upload.base.filter(|_| is_version);
         upload.admit_base();
+        upload.revision = revision;
         Ok(upload)
     }
 
@@ -243,6 +245,7 @@ impl Cluster {
             params,
             owner,
             purpose,
+            revision: None,
             base: nearby.base,
             opening: None,
             added: None,

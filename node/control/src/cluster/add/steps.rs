@@ -324,7 +324,7 @@ impl SteppedUpload {
         if let Some(single) = uploaded.single_copy {
             (result.warning, result.allocations) = (single.to_string(), vec![single.peer]);
         }
-        let warnings = [result.warning].into_iter().chain(uploaded.other_name);
+        let warnings = [result.warning].into_iter().chain(uploaded.warning);
         result.warning = Vec::from_iter(warnings.filter(|text| !text.is_empty())).join("; ");
         Ok(Reply::Finished(
             result,

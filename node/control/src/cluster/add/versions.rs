@@ -10,6 +10,8 @@ use ipfs_cluster_protocol::{
     placement::RULES_KEY,
     records::folder::{Folder, VersionOptions, label},
     rpc::ClaimRequest,
+    site::target_root,
+    state::query,
     tree::{TREE_NAME, is_tree},
 };
 use tokio::time::{Instant, sleep};
@@ -88,6 +90,37 @@ impl Cluster {
             .has_claims()
             .await?
             .then(|| Owner::Deployment(host.to_owned())))
+    }
+
+    /// Returns the revision that an upload follows if it starts now.
+    pub(super) async fn folder_revision(
+        &self,
+        purpose: &Purpose,
+    ) -> Result<Option<u64>, ClusterError> {
+        let Purpose::Folder(key, _) = purpose else {
+            return Ok(None);
+        };
+        let key = key.clone();
+        let folder = self
+            .read_state(move |state| query::site(state, &key))
+            .await?;
+        Ok(Some(folder.map_or(0, |folder| folder.history.revision())))
+    }
+
+    /// Returns a warning if the newest version of a folder has this root, and is incomplete.
+    pub(super) async fn overtaken_version(&self, key: &str, root: Cid) -> Option<String> {
+        let (name, key) = (label(key), key.to_owned());
+        let newest = self.read_state(move |state| match query::site(state, &key)? {
+            Some(folder) => query::version(state, &key, folder.history.live),
+            None => Ok(None),
+        });
+        let newest = newest.await.ok()??;
+        (newest.is_incomplete && target_root(&newest.target) == Some(root)).then(|| {
+            format!(
+                "another upload has ended meanwhile, so {name}@{} is incomplete and ends no other version; upload the folder again",
+                newest.number
+            )
+        })
     }
 
     /// Makes an upload with its copies the newest version of a folder.
