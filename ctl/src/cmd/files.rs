@@ -49,7 +49,7 @@ impl CommandContext {
             Some(FilesArgs::Restore { content }) => (content, true),
             Some(FilesArgs::Import { content }) => (content, false),
         };
-        let (path, _) = self.content_path(&content).await?;
+        let path = self.content_path(&content).await?.path;
         eprintln!("waiting until the holders of the files have {path}");
         let placed = self.client.place_files(&path, replaces).await?;
         self.encoding.print_line(&placed)?;

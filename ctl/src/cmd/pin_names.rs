@@ -1,6 +1,6 @@
 //! Lets the unique name of a pin stand for its CID.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, pin::pin, time::Duration};
 
 use futures::{
     StreamExt, TryStreamExt,
@@ -15,6 +15,7 @@ use ipfs_cluster_protocol::{
     other_names::{name_entry, names_in},
     records::folder::check_name,
 };
+use tokio::time::timeout;
 
 use super::{CommandContext, folder::warn_if_incomplete, parse_link, searching};
 use crate::{
@@ -22,8 +23,10 @@ use crate::{
     output::{advice::shell_quoted, table::printable},
 };
 
-/// Maximum number of rows of the trash that are compared. One CID can have several.
+/// Maximum number of pins or rows of the trash that are compared. One CID can have several rows.
 const ROWS_MAX: usize = 1000;
+/// Time by which the search for a pin with the name of a folder may delay a read.
+const HIDDEN_PIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Length from which a text is probably meant as a CID.
 const CID_BYTES_MIN: usize = 40;
 
@@ -151,11 +154,33 @@ impl CommandContext {
             && let () = self.catch_up_for_names().await
             && let Ok(newest) = self.client.folder_version(text, "latest").await
         {
+            self.note_hidden_pin(text, &newest.target).await;
             let version = format!("{text}@{}", newest.number);
             eprintln!("note: the result covers only the newest version of this folder, {version}");
             return self.cid(&warn_if_incomplete(text, newest).target).await;
         }
         self.cid(text).await
+    }
+
+    /// Names a pin with other content that a read of a folder passes over.
+    pub(super) async fn note_hidden_pin(&self, name: &str, target: &str) {
+        let search = async {
+            let pins = self.client.select_pins(&with_name(name)).await?.pins;
+            let hidden = pins.take(ROWS_MAX).try_filter(|pin| {
+                ready(
+                    pin.name == name && has_own_name(pin) && format!("/ipfs/{}", pin.cid) != target,
+                )
+            });
+            pin!(hidden).try_next().await
+        };
+        if self.only_reads
+            && let Ok(Ok(Some(pin))) = timeout(HIDDEN_PIN_TIMEOUT, search).await
+        {
+            eprintln!(
+                "note: {name} means the folder; for the pin with this name, use {}",
+                pin.cid
+            );
+        }
     }
 
     /// Returns the root of `NAME@VERSION`, as tables show the version of a folder.
@@ -166,8 +191,8 @@ impl CommandContext {
         let name = text.split_once('@').map(|(name, _)| name);
         match name.filter(|name| check_name(name).is_ok() && !text.contains('/')) {
             Some(name) if matches!(self.client.folder(name).await, Ok(Some(_))) => {
-                let path = self.named_path(text).await?;
-                Ok(path.and_then(|(path, _)| parse_link(&path).ok()))
+                let content = self.named_path(text).await?;
+                Ok(content.and_then(|content| parse_link(&content.path).ok()))
             }
             _ => Ok(None),
         }
@@ -192,10 +217,9 @@ impl CommandContext {
     pub(super) async fn cid_of_name(&self, name: &str) -> Result<Option<Cid>, CommandError> {
         let found = self.pin_named(name).await?;
         if found.is_some()
-            && self
-                .named_path(name)
-                .await?
-                .is_some_and(|(path, _)| Some(path) != found.map(|cid| format!("/ipfs/{cid}")))
+            && self.named_path(name).await?.is_some_and(|content| {
+                Some(content.path) != found.map(|cid| format!("/ipfs/{cid}"))
+            })
         {
             let text = printable(&format!(
                 "\"{name}\" can also mean a path in a folder or in another pin"

@@ -11,7 +11,7 @@ use futures::TryFutureExt;
 use ipfs_cluster_protocol::{
     api::{
         folder::{Retention, parse_retention},
-        site::VERSION_PAGE_MAX,
+        site::{VERSION_PAGE_MAX, VersionInfo},
     },
     content::path::is_file_name,
     records::folder::check_name,
@@ -104,11 +104,25 @@ fn parse_removed(text: &str) -> Result<(String, Option<u64>), String> {
 }
 
 /// Returns a path below a root, and the name for the download of the root itself.
-fn with_names(root: String, name: &str, below: &str) -> (String, Option<PathBuf>) {
+fn with_names(root: String, name: &str, below: &str) -> Content {
     let names = below.split('/').filter(|name| !matches!(*name, "" | "."));
     let below = String::from_iter(names.map(|name| format!("/{name}")));
     let is_file = below.is_empty() && is_file_name(name);
-    (root + &below, is_file.then(|| name.into()))
+    Content {
+        path: root + &below,
+        file_name: is_file.then(|| name.into()),
+        version: None,
+    }
+}
+
+/// Meaning of an argument of `cat`, `ls` or `get`.
+#[derive(Default)]
+pub(super) struct Content {
+    pub(super) path: String,
+    /// Name of the pin or the folder, if the path is its root.
+    pub(super) file_name: Option<PathBuf>,
+    /// Version of a folder to which it belongs.
+    pub(super) version: Option<VersionInfo>,
 }
 
 impl CommandContext {
@@ -196,15 +210,21 @@ impl CommandContext {
     }
 
     /// Returns the IPFS path of a CID, a link, or `NAME@VERSION/PATH`. For a whole folder, also returns its name.
-    pub(super) async fn content_path(
-        &self,
-        text: &str,
-    ) -> Result<(String, Option<PathBuf>), CommandError> {
+    pub(super) async fn content_path(&self, text: &str) -> Result<Content, CommandError> {
         let invalid = match parse_link(text) {
-            Ok(link) => return Ok((link.to_string(), None)),
+            Ok(link) => {
+                return Ok(Content {
+                    path: link.to_string(),
+                    ..Content::default()
+                });
+            }
             Err(invalid) => invalid,
         };
         if let Some(found) = self.named_path(text).await? {
+            let first = text.split('/').next().filter(|first| !first.contains('@'));
+            if let Some((name, version)) = first.zip(found.version.as_ref()) {
+                self.note_hidden_pin(name, &version.target).await;
+            }
             return Ok(found);
         }
         // The name of a pin can contain a slash, too.
@@ -238,10 +258,7 @@ impl CommandContext {
     }
 
     /// Like [`Self::content_path`], for a text that starts with the name of a folder or else of a pin.
-    pub(super) async fn named_path(
-        &self,
-        text: &str,
-    ) -> Result<Option<(String, Option<PathBuf>)>, CommandError> {
+    pub(super) async fn named_path(&self, text: &str) -> Result<Option<Content>, CommandError> {
         let (first, below) = text.split_once('/').unwrap_or((text, ""));
         let (name, version) = first.split_once('@').unwrap_or((first, "latest"));
         let mut unknown_version = None;
@@ -261,7 +278,11 @@ impl CommandContext {
                 }
                 found => {
                     let found = warn_if_incomplete(name, found?);
-                    return Ok(Some(with_names(found.target, name, below)));
+                    let content = with_names(found.target.clone(), name, below);
+                    return Ok(Some(Content {
+                        version: Some(found),
+                        ..content
+                    }));
                 }
             }
         } else if version.is_empty() {

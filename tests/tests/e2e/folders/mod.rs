@@ -209,11 +209,13 @@ fn missing_files_are_named_and_end_no_version() {
             "{printed}"
         );
         assert_eq!(user.ctl(peer, "cat photos@1/log"), "1");
-        assert!(
-            user.run(peer, "get photos")
-                .1
-                .contains("photos@2 is incomplete")
-        );
+        for (path, expected) in [("photos", 4), ("photos/log", 0)] {
+            let (code, printed) = user.run(peer, &format!("get {path}"));
+            assert!(
+                code == expected && printed.contains("photos@2 is incomplete"),
+                "{printed}"
+            );
+        }
         user.wait_for(peer, "overview", "folder photos is incomplete")
             .await;
         user.refused(
@@ -221,6 +223,44 @@ fn missing_files_are_named_and_end_no_version() {
             "folder save --replication 2 data other",
             "`ipfs-cluster-ctl overview`",
         );
+    });
+}
+
+#[test]
+fn read_of_a_folder_names_the_pin_with_its_name() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let alice = operator.tenant(peer, "alice", "--max-size 30MB");
+        for user in [&operator, &alice] {
+            for text in ["1", "2"] {
+                write(peer, "data/log", text);
+                save(user, peer, "");
+            }
+            assert_eq!(user.run(peer, "cat photos/log"), (0, "2".to_owned()));
+            let cid = user.add(peer, "name=photos", "other").await;
+            let (code, printed) = user.run(peer, "ls photos");
+            assert!(
+                code == 0 && printed.contains(&format!("this name, use {cid}")),
+                "{printed}"
+            );
+        }
+    });
+}
+
+#[test]
+fn plain_uploads_overtake_an_earlier_run() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let current = user.add(peer, "folder=photos&keep=1", "current").await;
+        let follows = user.get(peer, "/folders/photos").await[0]["revision"].clone();
+        assert_eq!(user.add(peer, "folder=photos", "current").await, current);
+        let query = format!("folder=photos&follows={follows}");
+        user.add(peer, &query, "outdated").await;
+        let newest = &user.get(peer, "/folders/photos").await[0]["newest"];
+        assert_eq!(newest["incomplete"], true, "{newest}");
+        assert_eq!(user.ctl(peer, "cat photos@1"), "current");
     });
 }
 
