@@ -22,7 +22,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} pins have no confirmed copy any more. ipfs-cluster-ctl overview names them."
+          summary: "{{ $value }} pins may be lost. ipfs-cluster-ctl overview names them and the cause."
       - alert: ClusterPinsUnavailable
         expr: max without (instance, pod, node, controller_revision_hash) (ipfscluster_pins_by_replicas{class="unavailable"}) > 0
         for: 2m

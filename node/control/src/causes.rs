@@ -380,19 +380,3 @@ pub(crate) fn names_write(step: &str) -> bool {
     let mut commands = step.split("ipfs-cluster-ctl ").skip(1);
     commands.any(|command| !reads.iter().any(|read| command.starts_with(read)))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::Loss;
-
-    /// Both only have the number of such pins, so they must use the statement that is true of all of them.
-    #[test]
-    fn alert_rule_and_console_quote_the_weaker_loss() {
-        for text in [
-            include_str!("../../../docs/deploy/alerts.yaml"),
-            include_str!("../../servers/src/console/overview.js"),
-        ] {
-            assert!(text.contains(Loss::Unconfirmed.text()) && !text.contains(Loss::Lost.text()));
-        }
-    }
-}

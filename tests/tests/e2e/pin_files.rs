@@ -77,6 +77,10 @@ fn backup_writes_into_pipe_and_link() {
         assert!(path("target.records").is_file());
         let (code, _, err) = peer.ctl(&["restore", link.to_str().unwrap()]);
         assert!(code == 0 && !err.contains("no file of records"), "{err}");
+        // A link of the records has its own place, even before its target exists.
+        std::os::unix::fs::symlink(path("elsewhere"), path("link.records")).unwrap();
+        assert_eq!(peer.ctl(&["backup", link.to_str().unwrap()]).0, 0);
+        assert!(path("elsewhere").is_file());
         let mut files = fs::read_dir(&peer.dir).unwrap().flatten();
         let is_copy = |file: &fs::DirEntry| {
             file.file_name()

@@ -24,7 +24,7 @@ function repairText(repair) {
 /** @type {(cluster: Overview) => [level: string, conclusion: string, meaning: string]} Tells whether the content is safe. */
 function verdict({ pins: n, quorum, voters, voters_up: up, repair, problems }) {
   if (n?.lost) {
-    return ['bad', `${count(n.lost, 'pin has', 'pins have')} no confirmed copy any more.`, 'The problem below names the cause and the next step.'];
+    return ['bad', `${count(n.lost, 'pin')} may be lost.`, 'The problem below names the cause and the next step.'];
   }
   const isCounting = problems.some((p) => p.code === 'status_unknown');
   if (!quorum) {
