@@ -39,6 +39,10 @@ func respond(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
 	send, query := json.NewEncoder(w).Encode, r.URL.Query()
 	cid := strings.TrimPrefix(query.Get("arg"), "/ipfs/")
+	cids := query["arg"]
+	for n := range cids {
+		cids[n] = strings.TrimPrefix(cids[n], "/ipfs/")
+	}
 	switch strings.TrimPrefix(r.URL.Path, "/api/v0/") {
 	case "id":
 		send(object{"ID": id})
@@ -47,11 +51,21 @@ func respond(w http.ResponseWriter, r *http.Request) {
 	case "repo/stat":
 		send(object{"RepoSize": 0, "StorageMax": 1 << 40})
 	case "pin/add":
-		pins.Store(cid, nil)
-		send(object{"Pins": []string{cid}})
+		for _, cid := range cids {
+			pins.Store(cid, nil)
+		}
+		send(object{"Pins": cids})
 	case "pin/rm":
-		pins.Delete(cid)
-		send(object{"Pins": []string{cid}})
+		for _, cid := range cids {
+			pins.Delete(cid)
+		}
+		send(object{"Pins": cids})
+	case "pin/update":
+		pins.Store(cids[len(cids)-1], nil)
+		if query.Get("unpin") != "false" {
+			pins.Delete(cid)
+		}
+		send(object{"Pins": cids})
 	case "pin/ls":
 		list := func(cid, _ any) bool { return send(object{"Cid": cid, "Type": "recursive"}) == nil }
 		isRecursive := query.Get("type") != "direct"
