@@ -76,6 +76,12 @@ impl LateRequests {
     }
 }
 
+fn dropped_argument() -> IpfsError {
+    IpfsError::Rejected(format!(
+        "{NOT_FROM_NODE}: Kubo receives only one argument; let each proxy before it pass all of them"
+    ))
+}
+
 /// Starts the removal of the listed tickets and guards, also if the reader of a list stops before its end.
 struct RunningList(Kubo);
 
@@ -110,9 +116,7 @@ impl Kubo {
             Err(_) => false,
         };
         if !has_no_blocks {
-            return Err(IpfsError::Rejected(format!(
-                "{NOT_FROM_NODE}: Kubo receives only one argument; let each proxy before it pass all of them"
-            )));
+            return Err(dropped_argument());
         }
         if !self.late.is_stub.swap(true, Ordering::Relaxed) {
             let hint = "use Kubo or the embedded node for real content";

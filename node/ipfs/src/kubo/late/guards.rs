@@ -16,7 +16,7 @@ use ipfs_cluster_protocol::{
 use serde::de;
 use tokio::time::Instant;
 
-use super::{KNOWN_MAX, LateRequests};
+use super::{KNOWN_MAX, LateRequests, dropped_argument};
 use crate::{
     IpfsError, NodePinRequest, PinProgress,
     integrity::BlockState,
@@ -28,6 +28,8 @@ use crate::{
 
 /// Maximum number of links that a guard takes from the root, so that it is smaller than a block may be.
 const LINKS_MAX: usize = 20_000;
+/// Response of Kubo to a `pin/update` with one argument.
+const NO_SECOND_ARGUMENT: &str = "argument \"to-path\" is required";
 
 #[derive(Debug, Default)]
 pub(super) struct Guards {
@@ -121,6 +123,9 @@ impl Kubo {
         let timeout = self.timeouts.request + 2 * started_at.elapsed();
         let updated = self.rpc.post_json::<de::IgnoredAny>(command, timeout).await;
         running.is_gone = updated.is_ok();
+        if matches!(&updated, Err(IpfsError::Rejected(text)) if text.contains(NO_SECOND_ARGUMENT)) {
+            return Err(dropped_argument());
+        }
         if running.is_gone || !is_answered(&updated) {
             return updated.map(drop);
         }
