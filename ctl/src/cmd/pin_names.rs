@@ -1,6 +1,6 @@
 //! Lets the unique name of a pin stand for its CID.
 
-use std::{collections::BTreeSet, pin::pin, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use futures::{
     StreamExt, TryStreamExt,
@@ -25,8 +25,8 @@ use crate::{
 
 /// Maximum number of pins or rows of the trash that are compared. One CID can have several rows.
 const ROWS_MAX: usize = 1000;
-/// Time by which the search for a pin with the name of a folder may delay a read.
-const HIDDEN_PIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time by which the search for the pins with the name of a folder may delay a command.
+const HIDDEN_PINS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Length from which a text is probably meant as a CID.
 const CID_BYTES_MIN: usize = 40;
 
@@ -154,7 +154,7 @@ impl CommandContext {
             && let () = self.catch_up_for_names().await
             && let Ok(newest) = self.client.folder_version(text, "latest").await
         {
-            self.note_hidden_pin(text, &newest.target).await;
+            self.note_hidden_pins(text, &newest.target).await;
             let version = format!("{text}@{}", newest.number);
             eprintln!("note: the result covers only the newest version of this folder, {version}");
             return self.cid(&warn_if_incomplete(text, newest).target).await;
@@ -162,24 +162,23 @@ impl CommandContext {
         self.cid(text).await
     }
 
-    /// Names a pin with other content that a read of a folder passes over.
-    pub(super) async fn note_hidden_pin(&self, name: &str, target: &str) {
+    /// Names the pins with other content that a folder hides.
+    pub(super) async fn note_hidden_pins(&self, name: &str, target: &str) {
         let search = async {
             let pins = self.client.select_pins(&with_name(name)).await?.pins;
-            let hidden = pins.take(ROWS_MAX).try_filter(|pin| {
-                ready(
-                    pin.name == name && has_own_name(pin) && format!("/ipfs/{}", pin.cid) != target,
-                )
+            let hidden = pins.take(ROWS_MAX).try_filter_map(|pin| {
+                let is_hidden = pin.name == name
+                    && has_own_name(&pin)
+                    && format!("/ipfs/{}", pin.cid) != target;
+                ready(Ok(is_hidden.then(|| pin.cid.to_string())))
             });
-            pin!(hidden).try_next().await
+            hidden.take(3).try_collect::<Vec<_>>().await
         };
-        if self.only_reads
-            && let Ok(Ok(Some(pin))) = timeout(HIDDEN_PIN_TIMEOUT, search).await
+        if let Ok(Ok(cids)) = timeout(HIDDEN_PINS_TIMEOUT, search).await
+            && !cids.is_empty()
         {
-            eprintln!(
-                "note: {name} means the folder; for the pin with this name, use {}",
-                pin.cid
-            );
+            let (name, cids) = (printable(name), cids.join(" or "));
+            eprintln!("note: {name} has versions; for a plain pin with this name, use {cids}");
         }
     }
 
@@ -216,16 +215,15 @@ impl CommandContext {
     /// Returns `None` if no pin has the name. Fails if `cat` would read other content under this name.
     pub(super) async fn cid_of_name(&self, name: &str) -> Result<Option<Cid>, CommandError> {
         let found = self.pin_named(name).await?;
-        if found.is_some()
-            && self.named_path(name).await?.is_some_and(|content| {
-                Some(content.path) != found.map(|cid| format!("/ipfs/{cid}"))
-            })
+        if let Some(cid) = found
+            && let Some(content) = self.named_path(name).await?
+            && content.path != format!("/ipfs/{cid}")
         {
             let text = printable(&format!(
                 "\"{name}\" can also mean a path in a folder or in another pin"
             ));
             return Err(CommandError::local("selecting the pin", text)
-                .with_hint("use a CID from `ipfs-cluster-ctl pin ls`"));
+                .with_hint(format!("use a CID; that of the pin is {cid}")));
         }
         Ok(found)
     }
@@ -276,6 +274,7 @@ impl CommandContext {
         };
         match searching(&printable(name), found).await {
             Ok(_) if is_version => {
+                self.note_hidden_pins(name, "").await;
                 let text = printable(&format!(
                     "\"{name}\" is the name of a folder or a site, which has versions"
                 ));

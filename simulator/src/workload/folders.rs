@@ -226,8 +226,8 @@ impl FolderClient {
         }
         let mut options = VersionOptions::default();
         options.retention.get_or_insert_default().count = NonZeroU64::new(self.draw(2));
-        // Most numbers are those of a run that another one has overtaken.
-        options.follows = (self.draw(4) == 0).then(|| self.draw(NIGHTS as u64));
+        // Another run has overtaken this one, unless the folder is new.
+        options.follows = (self.draw(4) == 0).then_some(0);
         let entries = files.iter().enumerate().map(|(n, (bytes, revision))| {
             ExactEntry::in_memory(&format!("top/{n}/file"), bytes.clone(), *revision)
         });

@@ -342,6 +342,13 @@ impl Client {
     ) -> BoxFuture<'a, Result<UploadReport, Error>> {
         Box::pin(async move {
             let events = Events::new(on_event);
+            // A retry sends the same list of files. After an error, the peer takes the revision, or names the cause.
+            if let UploadGoal::Folder(name, options) = &mut job.goal
+                && options.follows.is_none()
+                && let Ok(folder) = self.latest_folder(name).await
+            {
+                options.follows = Some(folder.map_or(0, |folder| folder.revision));
+            }
             if job.suits_steps()
                 && let Some(report) = self.upload_in_steps(&mut job, &events).await?
             {

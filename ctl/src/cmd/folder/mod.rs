@@ -197,6 +197,10 @@ impl CommandContext {
             if let Some(number) = number {
                 client.remove_folder_version(name, number).await?;
                 eprintln!("removed version {number} of {name}");
+                // The removed version may have been the last one with all files.
+                if let Ok(newest) = client.folder_version(name, "latest").await {
+                    warn_if_incomplete(name, newest);
+                }
             } else {
                 client.remove_folder(name).await?;
                 eprintln!("removed {name} with all versions");
@@ -223,7 +227,7 @@ impl CommandContext {
         if let Some(found) = self.named_path(text).await? {
             let first = text.split('/').next().filter(|first| !first.contains('@'));
             if let Some((name, version)) = first.zip(found.version.as_ref()) {
-                self.note_hidden_pin(name, &version.target).await;
+                self.note_hidden_pins(name, &version.target).await;
             }
             return Ok(found);
         }

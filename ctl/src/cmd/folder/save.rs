@@ -252,7 +252,7 @@ impl CommandContext {
         Ok(ExitReason::ProblemFound)
     }
 
-    /// Returns `None` if another run has overtaken this one, whose version is then incomplete.
+    /// Returns `None` if another run has overtaken this one, which then can end no version.
     async fn save_round(
         &self,
         args: &SaveArgs,
@@ -289,15 +289,10 @@ impl CommandContext {
         args.keep_cache(&report);
         print_traffic(tree.bytes, &report);
         let (own, folder) = self.find_saved(&args.name, report.root).await?;
-        let is_overtaken = own.incomplete && display.problems == 0;
-        if is_overtaken {
-            let (name, number) = (&args.name, own.number);
-            eprintln!(
-                "note: another run has saved meanwhile, so {name}@{number} may be outdated, and ends no other version"
-            );
-            if round < ROUNDS_MAX {
-                return Ok(None);
-            }
+        let is_overtaken = own.incomplete && display.problems == 0
+            || retention.is_some_and(|wanted| wanted != folder.retention);
+        if is_overtaken && round < ROUNDS_MAX {
+            return Ok(None);
         }
         let saved = Saved {
             name: &args.name,

@@ -85,7 +85,7 @@ impl Folders<'_> {
                     list(&names, "and")
                 ),
                 Step::write(
-                    "correct or ignore the files that \"folder save\" names, and save again",
+                    "save the folder again with one run at a time, and correct or ignore any file that \"folder save\" names",
                 ),
             )
         }))

@@ -231,12 +231,12 @@ pub(super) fn purpose(request: &ApiRequest) -> Result<Purpose, ApiError> {
             ),
             (Some(_), ..) => return Err(ApiError::bad_request("use either folder or deploy")),
             (None, ..)
-                if ["keep", "keep-within", "message"]
+                if ["follows", "keep", "keep-within", "message"]
                     .iter()
                     .any(|key| !query.get(key).is_empty()) =>
             {
                 return Err(ApiError::bad_request(
-                    "keep, keep-within and message need a folder; a site takes keep and message in POST /sites/{host}",
+                    "follows, keep, keep-within and message need a folder; a site takes keep and message in POST /sites/{host}",
                 ));
             }
             (None, "", true) => Purpose::Pin(Existing::RaiseByUpload { relabels: false }),

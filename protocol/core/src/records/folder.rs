@@ -41,6 +41,17 @@ pub struct Retention {
 }
 
 impl Retention {
+    /// Returns the retention that keeps each version which one of the two keeps.
+    pub(crate) fn widened_by(self, other: Option<Self>) -> Self {
+        match other.unwrap_or(self) {
+            other if [self, other].contains(&Self::default()) => Self::default(),
+            other => Self {
+                count: self.count.max(other.count),
+                seconds: self.seconds.max(other.seconds),
+            },
+        }
+    }
+
     /// Returns whether the oldest of this many versions ends, now or with its age.
     #[doc(hidden)]
     #[must_use]
@@ -107,16 +118,8 @@ impl History {
         if newest <= self.live {
             return self.clone();
         }
-        let (own, all) = (self.retention, Retention::default());
-        let retention = match saved.retention.unwrap_or(own) {
-            other if [own, other].contains(&all) => all,
-            other => Retention {
-                count: own.count.max(other.count),
-                seconds: own.seconds.max(other.seconds),
-            },
-        };
         Self {
-            retention,
+            retention: self.retention.widened_by(saved.retention),
             branches: saved.branches.clone(),
             open_in: None,
             ..self.clone()
@@ -142,7 +145,7 @@ pub struct VersionOptions {
     #[serde(rename = "b", default, skip_serializing_if = "Vec::is_empty")]
     pub branches: Vec<Branch>,
     /// Revision of the folder when the client began to list its files, or 0. After another save, the list may be
-    /// outdated, and a new version counts as incomplete.
+    /// outdated: a new version counts as incomplete, and the retention can only grow.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub follows: Option<u64>,
 }

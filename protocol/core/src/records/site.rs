@@ -127,18 +127,19 @@ pub struct History {
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub open_in: Option<Epoch>,
-    /// Number of the saves that have found a folder unchanged. Backups leave it out, so that they stay unchanged, too.
+    /// Part of the revision of a folder that does not count versions. Backups leave it out, so that they stay unchanged.
     #[serde(rename = "s", default, skip_serializing_if = "is_default")]
     #[doc(hidden)]
-    pub unchanged_saves: u64,
+    pub revision_offset: u64,
 }
 
 impl History {
     /// Returns a number that grows with each version of a folder, and with each unchanged save that names it.
+    /// The first save of a folder starts above the saves of a removed one.
     #[doc(hidden)]
     #[must_use]
     pub fn revision(&self) -> u64 {
-        self.last.saturating_add(self.unchanged_saves)
+        self.last.saturating_add(self.revision_offset)
     }
 
     /// Returns whether the website has no version.

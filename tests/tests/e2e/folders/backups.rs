@@ -151,12 +151,13 @@ fn unchanged_save_makes_no_run() {
         let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
         write(peer, "data/log", "0");
-        for revision in 1..=3 {
+        let mut former = 0;
+        for _ in 0..3 {
             save(&operator, peer, "");
-            assert_eq!(
-                operator.get(peer, "/folders/photos").await[0]["revision"],
-                revision
-            );
+            let revision = operator.get(peer, "/folders/photos").await[0]["revision"]
+                .as_u64()
+                .unwrap();
+            assert!(std::mem::replace(&mut former, revision) < revision);
             operator.ctl(peer, "backup --content copy");
         }
         assert_eq!(

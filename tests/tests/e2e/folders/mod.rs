@@ -239,6 +239,7 @@ fn read_of_a_folder_names_the_pin_with_its_name() {
             }
             assert_eq!(user.run(peer, "cat photos/log"), (0, "2".to_owned()));
             let cid = user.add(peer, "name=photos", "other").await;
+            user.refused(peer, "pin rm photos", &cid);
             let (code, printed) = user.run(peer, "ls photos");
             assert!(
                 code == 0 && printed.contains(&format!("this name, use {cid}")),
@@ -261,6 +262,29 @@ fn plain_uploads_overtake_an_earlier_run() {
         let newest = &user.get(peer, "/folders/photos").await[0]["newest"];
         assert_eq!(newest["incomplete"], true, "{newest}");
         assert_eq!(user.ctl(peer, "cat photos@1"), "current");
+    });
+}
+
+#[test]
+fn run_from_before_the_removal_of_a_folder_is_overtaken() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        user.add(peer, "folder=photos", "removed").await;
+        let follows = user.get(peer, "/folders/photos").await[0]["revision"].clone();
+        user.ctl(peer, "folder rm photos");
+        user.add(peer, "folder=photos&keep=2", "current").await;
+        let query = format!("folder=photos&keep=1&follows={follows}");
+        user.add(peer, &query, "outdated").await;
+        let folder = &user.get(peer, "/folders/photos").await[0];
+        assert_eq!(folder["newest"]["incomplete"], true, "{folder}");
+        assert_eq!(folder["retention"]["count"], 2, "{folder}");
+        assert_eq!(user.ctl(peer, "cat photos@1"), "current");
+        let (code, printed) = user.run(peer, "folder rm photos@1");
+        assert!(
+            code == 0 && printed.contains("photos@2 is incomplete"),
+            "{printed}"
+        );
     });
 }
 

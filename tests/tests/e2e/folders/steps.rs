@@ -264,7 +264,7 @@ fn resumed_upload_without_follows_is_overtaken() {
         user.add(peer, "folder=photos", "current").await;
         let end = json!({"root": root.cid, "size": root.dag_size}).to_string();
         let result = user.call(port, &step("finish"), &end).await.text();
-        assert!(result.contains("photos@3 is incomplete"), "{result}");
+        assert!(result.contains("photos@3 may be outdated"), "{result}");
         assert_eq!(user.ctl(peer, "cat photos@2"), "current");
     });
 }

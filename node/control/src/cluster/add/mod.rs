@@ -270,8 +270,7 @@ impl UploadSession for ReplicatedUpload {
             options.follows = options.follows.or(self.revision);
             uploaded.commit =
                 Some(Box::pin(cluster.commit_version(key, first.cid, &options)).await?);
-            // A client with `follows` reads the outcome from the folder.
-            if requested.follows.is_none() && !requested.is_incomplete {
+            if !options.is_incomplete {
                 uploaded.warning = Box::pin(cluster.overtaken_version(key, first.cid)).await;
             }
         }

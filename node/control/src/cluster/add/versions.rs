@@ -117,7 +117,7 @@ impl Cluster {
         let newest = newest.await.ok()??;
         (newest.is_incomplete && target_root(&newest.target) == Some(root)).then(|| {
             format!(
-                "another upload has ended meanwhile, so {name}@{} is incomplete and ends no other version; upload the folder again",
+                "another upload has ended meanwhile, so {name}@{} may be outdated; it counts as incomplete, and ends no other version",
                 newest.number
             )
         })

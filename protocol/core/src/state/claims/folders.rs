@@ -45,21 +45,29 @@ pub(super) fn check_folder(deployment: &Deployment) -> Result<(), Rejection> {
     }
 }
 
-/// Returns whether a deployment leaves its version of a folder incomplete. `existing` is that version, unless it is new.
-pub(super) fn is_incomplete(
-    deployment: &Deployment,
-    folder: &Site,
-    existing: Option<&Version>,
-) -> bool {
-    let Some(options) = &deployment.folder else {
-        return false;
-    };
-    let revision = folder.history.revision();
-    let is_overtaken = revision > 0 && options.follows.is_some_and(|known| known != revision);
-    options.is_incomplete
-        || existing.map_or(is_overtaken, |version| {
-            version.is_incomplete && (is_overtaken || deployment.number.is_some())
-        })
+/// Result of the comparison of a save with its folder.
+#[derive(Clone, Copy)]
+pub(super) struct Outcome {
+    /// Whether another save has ended since the client began to list its files.
+    pub(super) is_overtaken: bool,
+    pub(super) is_incomplete: bool,
+}
+
+impl Outcome {
+    /// `existing` is the version of the deployment, unless it is new.
+    pub(super) fn of(deployment: &Deployment, folder: &Site, existing: Option<&Version>) -> Self {
+        let (options, revision) = (deployment.folder.as_ref(), folder.history.revision());
+        let follows = options.and_then(|options| options.follows);
+        let is_overtaken = revision > 0 && follows.is_some_and(|known| known != revision);
+        let is_incomplete = options.is_some_and(|options| options.is_incomplete)
+            || existing.map_or(is_overtaken, |version| {
+                version.is_incomplete && (is_overtaken || deployment.number.is_some())
+            });
+        Self {
+            is_overtaken,
+            is_incomplete,
+        }
+    }
 }
 
 /// Adds the metadata that does not affect the placement, as far as the limits allow. Catalogs select versions by it.
@@ -118,13 +126,17 @@ impl CommandContext<'_> {
         folder: &mut Site,
         newest: &Version,
         options: &VersionOptions,
-        is_incomplete: bool,
+        outcome: Outcome,
     ) -> Result<(), StoreError> {
         let mut newest = Version {
             replaced_at: None,
-            is_incomplete,
+            is_incomplete: outcome.is_incomplete,
             ..newest.clone()
         };
+        // No save raises the revision of a folder by more than that of the state.
+        if folder.history.live == 0 && options.follows.is_some() {
+            folder.history.revision_offset = self.rev.0;
+        }
         if folder.history.live != newest.number {
             if let Some(former) = query::version(self.tx, &folder.host, folder.history.live)? {
                 self.write_version(&Version {
@@ -136,9 +148,13 @@ impl CommandContext<'_> {
                 newest.message.clone_from(&options.message);
             }
         } else if options.follows == Some(folder.history.revision()) {
-            folder.history.unchanged_saves += 1;
+            folder.history.revision_offset += 1;
         }
-        folder.history.retention = options.retention.unwrap_or(folder.history.retention);
+        let retention = &mut folder.history.retention;
+        *retention = match outcome.is_overtaken {
+            true => retention.widened_by(options.retention),
+            false => options.retention.unwrap_or(*retention),
+        };
         self.write_version(&newest)
     }
 
@@ -223,7 +239,7 @@ impl CommandContext<'_> {
     }
 
     /// Like [`Self::schedule_expiry`], unless a restore has suspended the expiry.
-    fn reschedule_expiry(&mut self, folder: &mut Site) -> Result<(), StoreError> {
+    pub(super) fn reschedule_expiry(&mut self, folder: &mut Site) -> Result<(), StoreError> {
         match folder.history.next_expiry {
             Some(_) => self.schedule_expiry(folder),
             None => Ok(()),

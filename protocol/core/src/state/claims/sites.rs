@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{
     change::ClaimChange,
-    folders::{check_folder, is_incomplete, take_metadata},
+    folders::{Outcome, check_folder, take_metadata},
     store,
 };
 use crate::{
@@ -144,14 +144,14 @@ impl CommandContext<'_> {
         site.preview.clone_from(&deployment.preview);
         let keep = site.preview.as_ref().map_or(deployment.keep, |_| Some(1));
         let (number, existing) = self.version_for(&site, deployment)?;
-        let is_incomplete = is_incomplete(deployment, &site, existing.as_ref());
+        let outcome = Outcome::of(deployment, &site, existing.as_ref());
         let version = match existing {
             Some(version) => version,
             None => {
                 // Otherwise a full history could never become shorter.
                 if keep.is_none_or(|keep| keep > site.history.count) {
                     // The last place is for a complete version, after which others can expire.
-                    self.check_version_room(&site, is_incomplete.into())?;
+                    self.check_version_room(&site, outcome.is_incomplete.into())?;
                 }
                 self.new_version(&mut site, number, deployment)?
             }
@@ -159,11 +159,12 @@ impl CommandContext<'_> {
         self.claim_version(&version, deployment.site(), deployment.number.is_some())?;
         let note = (site.history.live != number).then(|| format!("version {number}"));
         if let Some(options) = &deployment.folder {
-            self.replace_newest(&mut site, &version, options, is_incomplete)?;
+            self.replace_newest(&mut site, &version, options, outcome)?;
         }
         site.switch_to(&version, self.log_time);
         match deployment.number {
             Some(_) => site.history.next_expiry = None,
+            None if outcome.is_overtaken => self.reschedule_expiry(&mut site)?,
             None => self.schedule_expiry(&mut site)?,
         }
         if let Some(keep) = keep {

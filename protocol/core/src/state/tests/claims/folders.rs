@@ -206,7 +206,7 @@ fn age_counts_from_the_replacement_and_spares_the_newest_version() {
 #[test]
 fn overtaken_version_ends_no_other_until_a_current_list_confirms_it() {
     let state = &mut with_quota(40);
-    versions_after(state, [save_after(1, 0), vec![retain(1, 0)]].concat(), 1);
+    versions_after(state, [save(1, false), vec![retain(1, 0)]].concat(), 1);
     // The second command of each pair repeats one whose response was lost.
     for (n, follows, kept) in [
         (2, 1, &[2][..]),
@@ -222,10 +222,32 @@ fn overtaken_version_ends_no_other_until_a_current_list_confirms_it() {
 #[test]
 fn unchanged_save_overtakes_an_earlier_run() {
     let state = &mut with_quota(40);
-    let commands = [save_after(1, 0), vec![retain(1, 0)], save_after(1, 1)];
+    let commands = [save(1, false), vec![retain(1, 0)], save_after(1, 1)];
     assert_eq!(versions_after(state, commands.concat(), 1), [1]);
     assert_eq!(versions_after(state, save_after(2, 1), 2), [1, 2]);
     assert_eq!(versions_after(state, save_after(2, 3), 2), [2]);
+}
+
+#[test]
+fn save_from_before_a_removal_is_overtaken_and_only_widens_the_retention() {
+    let state = &mut with_quota(100);
+    let history = |state: &TestState| query::site(&state.model, KEY).unwrap().unwrap().history;
+    versions_after(state, save_after(1, 0), 1);
+    let follows = history(state).revision();
+    let host = KEY.to_owned();
+    state.apply_ok(of_tenant(ClaimCommand::RemoveSite { host, unpin: true }));
+    versions_after(state, [save_after(1, 0), vec![retain(2, 0)]].concat(), 1);
+    for (count, expected) in [(1, 2), (3, 3)] {
+        let mut version = Deployment::new(KEY.to_owned(), target(2));
+        let options = version.folder.get_or_insert_default();
+        options.follows = Some(follows);
+        options.retention.get_or_insert_default().count = NonZeroU64::new(count);
+        let mut commands = save_after(2, follows);
+        commands[1] = of_tenant(ClaimCommand::Deploy(version));
+        assert_eq!(versions_after(state, commands, 2), [1, 2]);
+        assert_eq!(history(state).retention.count, NonZeroU64::new(expected));
+        assert_eq!(history(state).next_expiry, None);
+    }
 }
 
 #[test]
