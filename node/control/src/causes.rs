@@ -76,7 +76,7 @@ impl LocalFault {
                 check_disks(peers)
             ),
             Self::Proxy => format!(
-                "check that Kubo runs on {peers}, and that each proxy before it allows this request"
+                "check that Kubo runs on {peers}, and that each proxy before it allows this request with all of its arguments"
             ),
         }
     }

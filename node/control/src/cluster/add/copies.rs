@@ -33,7 +33,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::{
-    causes::check_disks,
+    causes::LocalFault,
     cluster::{Cluster, ClusterError},
     monitor::StoreFault,
 };
@@ -298,8 +298,8 @@ impl<'a> CopyCheck<'a> {
         }
         let cid = pin.spec.cid;
         let Some(peer) = holders.pop() else {
-            if let Some(error) = self.disk_fault(pin) {
-                let step = check_disks("the selected peers");
+            if let Some((fault, error)) = self.local_fault(pin) {
+                let step = fault.step("the selected peers");
                 let text = format!(
                     "upload is incomplete: no peer has pinned {cid}: {error}; {step}, and upload again"
                 );
@@ -322,8 +322,8 @@ impl<'a> CopyCheck<'a> {
         }))
     }
 
-    /// Returns the error of a peer that fails to write the pin.
-    fn disk_fault(&self, pin: &Pin) -> Option<String> {
+    /// Returns the error of a peer that fails to write the pin, or to send it to Kubo.
+    fn local_fault(&self, pin: &Pin) -> Option<(LocalFault, String)> {
         let members = self.cluster.member_watch();
         let members = Vec::from_iter(members.borrow().members.keys().cloned());
         self.cluster.status_tables().read(|tables| {
@@ -331,8 +331,7 @@ impl<'a> CopyCheck<'a> {
             let attempts = holders.filter_map(|peer| tables.last_status(peer, pin.seq)?.1);
             let mut errors = attempts.map(|attempt| &attempt.error);
             errors
-                .find(|error| PinFailure::parse(error).is_of_disk())
-                .cloned()
+                .find_map(|error| Some((LocalFault::of(&PinFailure::parse(error))?, error.clone())))
         })
     }
 
