@@ -127,19 +127,22 @@ pub struct History {
     #[serde(rename = "p", default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub open_in: Option<Epoch>,
-    /// Part of the revision of a folder that does not count versions. Backups leave it out, so that they stay unchanged.
+    /// Unique number of the last save of a folder, or 0 until a command has `follows`.
+    /// Backups leave it out, so that they stay unchanged.
     #[serde(rename = "s", default, skip_serializing_if = "is_default")]
     #[doc(hidden)]
-    pub revision_offset: u64,
+    pub save_mark: u64,
 }
 
 impl History {
-    /// Returns a number that grows with each version of a folder, and with each unchanged save that names it.
-    /// The first save of a folder starts above the saves of a removed one.
+    /// Returns a number that changes with each save of a folder, and that a later folder of its name does not repeat.
     #[doc(hidden)]
     #[must_use]
     pub fn revision(&self) -> u64 {
-        self.last.saturating_add(self.revision_offset)
+        match self.save_mark {
+            0 => self.last,
+            mark => mark,
+        }
     }
 
     /// Returns whether the website has no version.

@@ -168,6 +168,28 @@ fn unchanged_save_makes_no_run() {
 }
 
 #[test]
+fn restore_repeats_no_revision() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let (peer, mut revisions) = (&cluster.peers[0], Vec::new());
+        for (text, copy) in [("0", "first"), ("1", "second")] {
+            write(peer, "data/log", text);
+            save(&operator, peer, "");
+            operator.ctl(peer, &format!("backup --content {copy}"));
+        }
+        for copies in [&["first", "second"][..], &["second"], &["first"]] {
+            operator.ctl(peer, "folder rm photos");
+            for copy in copies {
+                operator.ctl(peer, &format!("restore --only-name photos {copy}"));
+                let folder = operator.get(peer, "/folders/photos").await;
+                revisions.push(folder[0]["revision"].as_u64().unwrap());
+            }
+        }
+        assert!(revisions.is_sorted_by(|a, b| a < b), "{revisions:?}");
+    });
+}
+
+#[test]
 fn one_folder_returns_from_a_backup() {
     run_test(async {
         let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;

@@ -120,6 +120,14 @@ impl CommandContext<'_> {
         Ok(self.write_site(folder, note)?)
     }
 
+    /// Gives a folder a new revision. Logs without `follows` keep their results.
+    pub(super) fn note_save(&self, folder: &mut Site, has_follows: bool) {
+        if has_follows || folder.history.save_mark > 0 {
+            // A recovery repeats the revisions of the state, and commands can share their time. JavaScript reads 53 bits.
+            folder.history.save_mark = (self.log_time.0 << 10) | (self.rev.0 % 1024);
+        }
+    }
+
     /// Records in the versions of a folder that `newest` takes the place of the live one.
     pub(super) fn replace_newest(
         &mut self,
@@ -133,10 +141,7 @@ impl CommandContext<'_> {
             is_incomplete: outcome.is_incomplete,
             ..newest.clone()
         };
-        // No save raises the revision of a folder by more than that of the state.
-        if folder.history.live == 0 && options.follows.is_some() {
-            folder.history.revision_offset = self.rev.0;
-        }
+        self.note_save(folder, options.follows.is_some());
         if folder.history.live != newest.number {
             if let Some(former) = query::version(self.tx, &folder.host, folder.history.live)? {
                 self.write_version(&Version {
@@ -147,8 +152,6 @@ impl CommandContext<'_> {
             if newest.message.is_empty() {
                 newest.message.clone_from(&options.message);
             }
-        } else if options.follows == Some(folder.history.revision()) {
-            folder.history.revision_offset += 1;
         }
         let retention = &mut folder.history.retention;
         *retention = match outcome.is_overtaken {

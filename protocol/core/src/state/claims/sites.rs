@@ -475,6 +475,7 @@ impl CommandContext<'_> {
             }
             site.switch_to(version, self.log_time);
             site.history.open_in = None;
+            self.note_save(&mut site, false);
         }
         Ok(self.write_site(site, None)?)
     }

@@ -213,10 +213,11 @@ fn overtaken_version_ends_no_other_until_a_current_list_confirms_it() {
         (2, 1, &[2]),
         (3, 1, &[2, 3]),
         (3, 1, &[2, 3]),
-        (3, 3, &[3]),
     ] {
         assert_eq!(versions_after(state, save_after(n, follows), n), kept);
     }
+    let current = save_after(3, folder(state).history.revision());
+    assert_eq!(versions_after(state, current, 3), [3]);
 }
 
 #[test]
@@ -225,13 +226,14 @@ fn unchanged_save_overtakes_an_earlier_run() {
     let commands = [save(1, false), vec![retain(1, 0)], save_after(1, 1)];
     assert_eq!(versions_after(state, commands.concat(), 1), [1]);
     assert_eq!(versions_after(state, save_after(2, 1), 2), [1, 2]);
-    assert_eq!(versions_after(state, save_after(2, 3), 2), [2]);
+    let current = save_after(2, folder(state).history.revision());
+    assert_eq!(versions_after(state, current, 2), [2]);
 }
 
 #[test]
 fn save_from_before_a_removal_is_overtaken_and_only_widens_the_retention() {
     let state = &mut with_quota(100);
-    let history = |state: &TestState| query::site(&state.model, KEY).unwrap().unwrap().history;
+    let history = |state: &TestState| folder(state).history;
     versions_after(state, save_after(1, 0), 1);
     let follows = history(state).revision();
     let host = KEY.to_owned();
