@@ -175,7 +175,10 @@ fn restore_leaves_the_latest_version_of_a_folder_the_newest() {
         run(peer, 0, &format!("backup --content {root}/other"));
         let (code, report, _) = heir.ctl(&["restore", &format!("{root}/other")]);
         assert!(code != 0 && report.contains("folder rm"), "{report}");
-        assert_eq!(run(heir, 0, "cat docs/file"), "own");
+        // The content of the other history stays as a pin.
+        let (code, content, note) = heir.ctl(&["cat", "docs/file"]);
+        assert_eq!((code, &*content), (0, "own"));
+        assert!(note.contains("for a plain pin with this name"), "{note}");
         run(peer, 0, &format!("backup {root}/other.ndjson"));
         let rehearsal = format!("restore --dry-run {root}/other.ndjson");
         assert_prints(heir, 2, &rehearsal, &["another history"]);
