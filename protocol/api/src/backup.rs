@@ -56,7 +56,7 @@ impl SavedRecord {
         let mut row = row;
         if kind.noun == Folder::NOUN {
             let mut folder: Folder = ROW_FORMAT.decode(row, ROW_BYTES_MAX)?;
-            folder.0.history.save_mark = 0;
+            folder.0.history.clear_revision();
             of_folder = ROW_FORMAT.encode(&folder);
             row = &of_folder;
         }

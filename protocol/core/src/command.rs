@@ -76,11 +76,13 @@ pub const LEVEL_LINKS: u32 = 20;
 /// Feature level from which no unpin ends a version of a folder, and an unpin can spare those of websites.
 #[doc(hidden)]
 pub const LEVEL_VERSIONS: u32 = 21;
+/// Feature level from which no upload weakens what its folder has got since the start of the upload. It has no command of its own.
+pub(crate) const LEVEL_REVISIONS: u32 = 22;
 /// Highest feature level that this version supports. A new kind of records raises it.
-pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_VERSIONS {
+pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_REVISIONS {
     Kind::LEVEL_MAX
 } else {
-    LEVEL_VERSIONS
+    LEVEL_REVISIONS
 };
 
 /// Format of the body of a log entry, on disk and between peers.

@@ -268,7 +268,8 @@ impl FolderClient {
         Ok((report.root, report.cache))
     }
 
-    /// At times removes the folder, a version or the upload, and collects garbage. Returns whether it has removed the folder.
+    /// At times removes the folder, a version or the upload, and collects garbage, or else sets the retention.
+    /// Returns whether it has removed the folder.
     async fn disturb(&self) -> Result<bool> {
         sleep(Duration::from_millis(self.draw(RACE_MS_MAX))).await;
         let kind = self.draw(3);
@@ -285,6 +286,12 @@ impl FolderClient {
             // Older versions share blocks with the newest one, which cannot end.
             let number = 1 + self.draw(NIGHTS as u64 - 1);
             let _ = self.api()?.remove_folder_version(&self.name, number).await;
+        }
+        if kind == 3 {
+            let _ = self
+                .api()?
+                .set_retention(&self.name, Default::default())
+                .await;
         }
         if kind <= 1 || kind == 2 && self.unpin_roots().await {
             let _ = self.api()?.acting_as(None).gc(false).await;

@@ -329,15 +329,10 @@ async fn restore_live_version(
     deployment.number = Some(site.history.live);
     deployment.tenant.clone_from(&site.tenant);
     let host = site.host.clone();
-    let mut options = site.history.saved_options();
+    let options = site.history.saved_options();
     let current = cluster
         .read_state(move |state| query::site(state, &host))
         .await?;
-    // A new folder must not repeat a revision that an upload has read before its removal.
-    let is_folder = split_key(&site.host).is_some() && !is_tree(&site.host);
-    if is_folder && current.is_none() && cluster.has_level(LEVEL_VERSIONS).await? {
-        options.follows = Some(0);
-    }
     deployment.folder = split_key(&site.host).map(|_| options.into());
     if current
         .as_ref()

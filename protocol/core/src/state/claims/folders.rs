@@ -2,6 +2,7 @@
 //!
 //! No version ends with the command that adds its successor. A later command follows when the successor has its copies.
 
+use super::revisions::Outcome;
 use crate::{
     claim::Deployment,
     command::{LEVEL_VERSIONS, Rejection},
@@ -42,31 +43,6 @@ pub(super) fn check_folder(deployment: &Deployment) -> Result<(), Rejection> {
         _ => Err(Rejection::RecordConflict(
             "invalid version of a folder".to_owned(),
         )),
-    }
-}
-
-/// Result of the comparison of a save with its folder.
-#[derive(Clone, Copy)]
-pub(super) struct Outcome {
-    /// Whether another save has ended since the client began to list its files.
-    pub(super) is_overtaken: bool,
-    pub(super) is_incomplete: bool,
-}
-
-impl Outcome {
-    /// `existing` is the version of the deployment, unless it is new.
-    pub(super) fn of(deployment: &Deployment, folder: &Site, existing: Option<&Version>) -> Self {
-        let (options, revision) = (deployment.folder.as_ref(), folder.history.revision());
-        let follows = options.and_then(|options| options.follows);
-        let is_overtaken = revision > 0 && follows.is_some_and(|known| known != revision);
-        let is_incomplete = options.is_some_and(|options| options.is_incomplete)
-            || existing.map_or(is_overtaken, |version| {
-                version.is_incomplete && (is_overtaken || deployment.number.is_some())
-            });
-        Self {
-            is_overtaken,
-            is_incomplete,
-        }
     }
 }
 
@@ -116,16 +92,11 @@ impl CommandContext<'_> {
         }
         let note = (history.retention != folder.history.retention).then(|| "retention".to_owned());
         folder.history = history;
+        if note.is_some() {
+            self.note_retention(&mut folder);
+        }
         self.reschedule_expiry(&mut folder)?;
         Ok(self.write_site(folder, note)?)
-    }
-
-    /// Gives a folder a new revision. Logs without `follows` keep their results.
-    pub(super) fn note_save(&self, folder: &mut Site, has_follows: bool) {
-        if has_follows || folder.history.save_mark > 0 {
-            // A recovery repeats the revisions of the state, and commands can share their time. JavaScript reads 53 bits.
-            folder.history.save_mark = (self.log_time.0 << 10) | (self.rev.0 % 1024);
-        }
     }
 
     /// Records in the versions of a folder that `newest` takes the place of the live one.
@@ -154,7 +125,7 @@ impl CommandContext<'_> {
             }
         }
         let retention = &mut folder.history.retention;
-        *retention = match outcome.is_overtaken {
+        *retention = match outcome.keeps_retention {
             true => retention.widened_by(options.retention),
             false => options.retention.unwrap_or(*retention),
         };
@@ -256,6 +227,7 @@ impl CommandContext<'_> {
     ) -> Result<(), CommandError> {
         let mut folder = self.existing_site(key)?;
         folder.history.retention = retention;
+        self.note_retention(&mut folder);
         self.schedule_expiry(&mut folder)?;
         Ok(self.write_site(folder, Some("retention".to_owned()))?)
     }

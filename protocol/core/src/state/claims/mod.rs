@@ -14,6 +14,7 @@ pub(super) mod invariants;
 pub(super) mod links;
 mod names;
 mod previews;
+mod revisions;
 mod shards;
 mod shares;
 mod sites;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{
     change::ClaimChange,
-    folders::{Outcome, check_folder, take_metadata},
+    folders::{check_folder, take_metadata},
+    revisions::Outcome,
     store,
 };
 use crate::{
@@ -156,7 +157,11 @@ impl CommandContext<'_> {
                 self.new_version(&mut site, number, deployment)?
             }
         };
+        let newer = self.newer_options(&site, outcome)?;
         self.claim_version(&version, deployment.site(), deployment.number.is_some())?;
+        if let Some(newer) = newer {
+            self.keep_options(&version, &newer)?;
+        }
         let note = (site.history.live != number).then(|| format!("version {number}"));
         if let Some(options) = &deployment.folder {
             self.replace_newest(&mut site, &version, options, outcome)?;

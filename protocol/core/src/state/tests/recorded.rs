@@ -6,7 +6,10 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    command::{CommandBatch, ENTRY_FORMAT, FEATURE_LEVEL_MAX, LEVEL_CLAIMS, Outcome},
+    command::{
+        Command, CommandBatch, ENTRY_FORMAT, FEATURE_LEVEL_MAX, LEVEL_CLAIMS, LEVEL_REVISIONS,
+        Outcome,
+    },
     id::LogIndex,
     limits::ENTRY_BYTES_MAX,
     state::{EntryResult, MemoryState, apply, check_invariants},
@@ -67,10 +70,15 @@ fn recorded_links_lead_to_recorded_hashes() {
     check_log(include_str!("log-level-20.txt"));
 }
 
+#[test]
+fn recorded_versions_lead_to_recorded_hashes() {
+    check_log(include_str!("log-level-21.txt"));
+}
+
 /// A new level needs a further log, whose test takes over the assertion.
 #[test]
 fn highest_level_has_a_recorded_log() {
-    let levels = check_log(include_str!("log-level-21.txt"));
+    let levels = check_log(include_str!("log-level-22.txt"));
     for level in LEVEL_CLAIMS..=FEATURE_LEVEL_MAX {
         assert!(
             levels.contains(&level),
@@ -94,7 +102,12 @@ fn check_log(log: &str) -> BTreeSet<u32> {
         assert_eq!(format!("{:016x}", applied.hash), hash, "entry {index}");
         for (sent, outcome) in entry.commands.iter().zip(&applied.outcomes) {
             if matches!(outcome, Outcome::Applied { .. }) {
-                levels.insert(sent.command.feature_level());
+                levels.insert(match sent.command {
+                    Command::RaiseFeatureLevel {
+                        level: LEVEL_REVISIONS,
+                    } => LEVEL_REVISIONS,
+                    ref command => command.feature_level(),
+                });
             }
         }
     }

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     claim::{ClaimCommand, Deployment, Owner},
-    command::{Command, IfRev, LEVEL_FOLDERS, LEVEL_VERSIONS, Rejection},
+    command::{Command, IfRev, LEVEL_FOLDERS, LEVEL_REVISIONS, LEVEL_VERSIONS, Rejection},
     records::{
         RecordChange,
         folder::{Branch, Retention, VersionOptions},
@@ -606,6 +606,28 @@ fn backup_without_branches_joins_only_a_folder_with_its_newest_version() {
     assert_eq!(folder(heir), before);
     assert!(restore_all(heir, &whole).is_empty());
     assert_eq!(versions_after(heir, Vec::new(), 3), [1, 2, 3]);
+}
+
+#[test]
+fn save_from_before_a_restore_is_overtaken() {
+    for is_removed in [true, false] {
+        let (origin, heir) = (&mut new_cluster(0), &mut new_cluster(0));
+        let level = LEVEL_REVISIONS;
+        heir.apply_ok(Command::RaiseFeatureLevel { level });
+        let first = save_all(origin, &[1]);
+        restore_all(heir, &first);
+        let follows = folder(heir).history.revision();
+        if is_removed {
+            let host = KEY.to_owned();
+            heir.apply_ok(of_tenant(ClaimCommand::RemoveSite { host, unpin: true }));
+            restore_all(heir, &first);
+        } else {
+            restore_all(heir, &save_all(origin, &[2]));
+        }
+        versions_after(heir, save_after(3, follows), 3);
+        let newest = query::version(&heir.model, KEY, folder(heir).history.live);
+        assert!(newest.unwrap().unwrap().is_incomplete, "{is_removed}");
+    }
 }
 
 #[test]

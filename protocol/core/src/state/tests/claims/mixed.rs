@@ -169,6 +169,11 @@ pub(in crate::state::tests) fn log() -> Vec<(CommandBatch, EntryResult)> {
         for command in draw(runner, super::folders::any_commands(state.clock)) {
             state.run(command);
         }
+        if let (n, choice @ ..4) = draw(runner, (1..4_u8, 0..12_u8)) {
+            for command in super::revisions::commands(state, n, choice) {
+                state.run(command);
+            }
+        }
         for command in draw(runner, super::trees::any_commands(state)) {
             state.run(command);
         }

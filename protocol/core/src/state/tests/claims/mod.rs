@@ -11,6 +11,7 @@ mod other_names;
 mod owners;
 mod previews;
 pub(super) mod random;
+mod revisions;
 mod steps;
 mod tenants;
 mod transfer;
