@@ -7,7 +7,7 @@ use ipfs_cluster_protocol::{
 
 use super::{Detector, MemberSituation, pin_count};
 use crate::{
-    causes::{self, CONNECT_PROVIDER, Finding, Loss, NAMED_PEERS_MAX, REPAIR_BLOCKS},
+    causes::{self, CONNECT_PROVIDER, Finding, LocalFault, Loss, NAMED_PEERS_MAX, REPAIR_BLOCKS},
     cluster::health::overview::FAILING_PINS_EXAMINED,
     monitor::StoreFault,
     status::replicas::ReplicaCounts,
@@ -113,26 +113,29 @@ impl Detector<'_> {
 
     fn check_failing_pins(&mut self, counts: &ReplicaCounts) {
         let failing = counts.classes.failing.saturating_sub(counts.lost_failing);
+        let error = self.situation.pin_error.as_ref();
+        // The node may have the content.
+        let (verb, participle) = match error.and_then(LocalFault::of) {
+            Some(_) => ("pin", "pinned"),
+            None => ("fetch", "fetched"),
+        };
         let (severity, state) = match (counts.unfetchable, counts.stuck) {
             _ if failing == 0 => return,
             (0, 0) => (
                 Severity::Info,
-                format!("{} cannot be fetched", pin_count(failing)),
+                format!("{} cannot be {participle}", pin_count(failing)),
             ),
             (unfetchable, stuck) => {
                 let states = [
-                    (unfetchable, "no copy, and no peer can fetch the content"),
-                    (
-                        stuck,
-                        "too few copies, and a peer fails to fetch the content",
-                    ),
+                    (unfetchable, "no copy, and no peer can"),
+                    (stuck, "too few copies, and a peer fails to"),
                 ];
                 let states = states.into_iter().filter(|(pins, _)| *pins > 0);
-                let states = states.map(|(pins, state)| format!("{} {state}", pins_have(pins)));
+                let states = states
+                    .map(|(pins, state)| format!("{} {state} {verb} the content", pins_have(pins)));
                 (Severity::Warning, Vec::from_iter(states).join("; "))
             }
         };
-        let error = self.situation.pin_error.as_ref();
         let step = error.and_then(|error| causes::step_for_failure(error, "the failing peers"));
         let provide = "start an IPFS node that has the content, or list the pins: \
                        ipfs-cluster-ctl status --failing";

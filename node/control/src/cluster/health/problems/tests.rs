@@ -1,6 +1,9 @@
 //! Tests of the texts, severities and duration of problems.
 
-use ipfs_cluster_protocol::{api::overview::PinClasses, id::LogIndex};
+use ipfs_cluster_protocol::{
+    api::{failure::NOT_FROM_NODE, overview::PinClasses},
+    id::LogIndex,
+};
 use ipfs_cluster_tests::stubs::{cid, peer};
 
 use super::*;
@@ -179,6 +182,21 @@ fn unavailable_pins_name_their_peer() {
         "info pins_failing: 1 pin cannot be fetched; last error: no progress for 2m0s (start \
          an IPFS node that has the content, or list the pins: ipfs-cluster-ctl status \
          --failing)"
+    );
+}
+
+#[test]
+fn faulty_proxy_says_nothing_about_the_content() {
+    let found = problems(|s| {
+        let mut counts = ReplicaCounts::default();
+        (counts.classes.failing, counts.unfetchable) = (1, 1);
+        s.counts = Some(Arc::new(counts));
+        s.pin_error = Some(PinFailure::parse(NOT_FROM_NODE));
+    });
+    let text = "no peer can pin the content";
+    assert!(
+        found[0].contains(text) && found[0].contains("each proxy"),
+        "{found:?}"
     );
 }
 
