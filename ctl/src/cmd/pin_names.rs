@@ -278,12 +278,15 @@ impl CommandContext {
                 let text = printable(&format!(
                     "\"{name}\" is the name of a folder or a site, which has versions"
                 ));
-                let mut hint = "use NAME@VERSION of a folder, or a CID from `ipfs-cluster-ctl folder history`, `site history` or `pin ls`".to_owned();
-                hint += match self.only_reads {
-                    true => {
-                        "; with `status` and `verify`, --name NAME selects all pins that `pin ls` shows under this name"
-                    }
-                    false => "; only `folder rm` removes versions of a folder",
+                let other = "use NAME@VERSION of a folder, or a CID from `ipfs-cluster-ctl folder history`, `site history` or `pin ls`";
+                let quoted = shell_quoted(name);
+                let hint = match self.only_reads {
+                    true => format!(
+                        "{other}; with `status` and `verify`, --name NAME selects all pins that `pin ls` shows under this name"
+                    ),
+                    false => format!(
+                        "to remove it, run `ipfs-cluster-ctl folder rm {quoted}[@NUMBER]` or `site rm {quoted}`; for other commands, {other}"
+                    ),
                 };
                 Err(CommandError::local("selecting the pin", text).with_hint(hint))
             }
