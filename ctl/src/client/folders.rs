@@ -2,7 +2,7 @@
 
 use http::Method;
 use ipfs_cluster_protocol::api::{
-    folder::{FolderInfo, PathChange, PlacedFiles, Retention, write_retention},
+    folder::{FolderInfo, PathChange, PlacedFiles, Retention, VersionOptions, write_retention},
     query::{Query, escape_component},
     site::VersionInfo,
 };
@@ -67,6 +67,18 @@ impl Client {
     pub async fn latest_folder(&self, name: &str) -> Result<Option<FolderInfo>, Error> {
         self.find_folder(name, Query::parse("consistency=linearizable"))
             .await
+    }
+
+    /// Lets the options of the next version follow the present revision of a folder, and returns that folder.
+    /// Call it before you list the files. Otherwise, [`Self::upload`] does.
+    pub async fn begin_version(
+        &self,
+        name: &str,
+        options: &mut VersionOptions,
+    ) -> Result<Option<FolderInfo>, Error> {
+        let folder = self.latest_folder(name).await?;
+        options.follows = Some(folder.as_ref().map_or(0, |folder| folder.revision));
+        Ok(folder)
     }
 
     async fn find_folder(&self, name: &str, query: Query) -> Result<Option<FolderInfo>, Error> {

@@ -345,9 +345,8 @@ impl Client {
             // A retry sends the same list of files. After an error, the peer takes the revision, or names the cause.
             if let UploadGoal::Folder(name, options) = &mut job.goal
                 && options.follows.is_none()
-                && let Ok(folder) = self.latest_folder(name).await
             {
-                options.follows = Some(folder.map_or(0, |folder| folder.revision));
+                let _ = self.begin_version(name, options).await;
             }
             if job.suits_steps()
                 && let Some(report) = self.upload_in_steps(&mut job, &events).await?

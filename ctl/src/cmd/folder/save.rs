@@ -252,7 +252,7 @@ impl CommandContext {
         Ok(ExitReason::ProblemFound)
     }
 
-    /// Returns `None` if another run has overtaken this one, which then can end no version.
+    /// Returns `None` if the cluster takes the version for incomplete, although the round has read all files.
     async fn save_round(
         &self,
         args: &SaveArgs,
@@ -260,16 +260,20 @@ impl CommandContext {
         mut version: VersionOptions,
         round: u32,
     ) -> Result<Option<ExitReason>, CommandError> {
-        let before = self.client.latest_folder(&args.name).await?;
+        let before = self.client.begin_version(&args.name, &mut version).await?;
         let newest = before.as_ref().map_or(0, |folder| folder.newest.number);
-        version.follows = Some(before.as_ref().map_or(0, |folder| folder.revision));
         let mut tree = args.read_files(params)?;
         let mut display = display_of(&mut tree);
         version.is_incomplete = display.problems > 0;
+        let mut params = args.params(self.client.cid_profile().await?)?;
+        // The first round has applied the flags as far as they weaken nothing that is newer.
+        if round > 1 {
+            (params.options, version.retention) = Default::default();
+        }
         let (retention, lacks_files) = (version.retention, version.is_incomplete);
         let mut job = UploadJob::new(
             tree.uploads,
-            args.params(self.client.cid_profile().await?)?,
+            params,
             UploadGoal::Folder(args.name.clone(), version),
         );
         let expiry = Expiry::new(self, before.as_ref(), retention).await?;
@@ -289,9 +293,8 @@ impl CommandContext {
         args.keep_cache(&report);
         print_traffic(tree.bytes, &report);
         let (own, folder) = self.find_saved(&args.name, report.root).await?;
-        let is_overtaken = own.incomplete && display.problems == 0
-            || retention.is_some_and(|wanted| wanted != folder.retention);
-        if is_overtaken && round < ROUNDS_MAX {
+        let repeats = own.incomplete && display.problems == 0;
+        if repeats && round < ROUNDS_MAX {
             return Ok(None);
         }
         let saved = Saved {
@@ -303,7 +306,10 @@ impl CommandContext {
             read_bytes: report.read_bytes,
             sent_bytes: report.sent_bytes,
         };
-        self.print_saved(args, &saved, &own)?;
+        self.encoding.print(&saved)?;
+        if saved.unchanged && !args.message.is_empty() && args.message != own.message {
+            eprintln!("note: the message is not stored, because there is no new version");
+        }
         let versions = before.map_or(0, |before| {
             before.versions + u64::from(own.number != newest)
         });
@@ -312,7 +318,7 @@ impl CommandContext {
             let paths = counted(display.problems, "path");
             eprintln!("next: check the {paths} above, or use --ignore, and save again");
         }
-        Ok((!is_overtaken).then_some(match display.problems > 0 {
+        Ok((!repeats).then_some(match display.problems > 0 {
             true => ExitReason::ProblemFound,
             false => ExitReason::Success,
         }))
@@ -320,35 +326,19 @@ impl CommandContext {
 
     /// Returns the newest version with a root. Another client may have added a later one.
     async fn find_saved(&self, name: &str, root: Cid) -> Result<(VersionInfo, FolderInfo), Error> {
+        // A streamed response has no log index, and the peer may lag.
+        let folder = self.client.latest_folder(name).await?;
         let mut latest = self
             .client
             .folder_history(name, u64::MAX, 32)
             .await?
             .into_iter();
         let own = latest.find(|version| target_root(&version.target) == Some(root));
-        own.zip(self.client.folder(name).await?).ok_or_else(|| {
+        own.zip(folder).ok_or_else(|| {
             Error::Upload(format!(
                 "another client has already removed the version with {root}"
             ))
         })
-    }
-
-    fn print_saved(
-        &self,
-        args: &SaveArgs,
-        saved: &Saved<'_>,
-        own: &VersionInfo,
-    ) -> Result<(), CommandError> {
-        self.encoding.print(saved)?;
-        let unchanged = saved.unchanged;
-        let options = args.params(None)?.options;
-        if unchanged && !args.message.is_empty() && args.message != own.message {
-            eprintln!("note: the message is not stored, because there is no new version");
-        }
-        if unchanged && (args.replication != 0 || !options.metadata.is_empty()) {
-            eprintln!("note: without a new version, the options can only add copies and metadata");
-        }
-        Ok(())
     }
 
     /// Tells what the retention has left of this many versions.

@@ -215,36 +215,37 @@ impl UploadApi {
     }
 }
 
-/// Reads the use of an upload from its query.
-pub(super) fn purpose(request: &ApiRequest) -> Result<Purpose, ApiError> {
+/// Reads the use of an upload from its query, and checks its options for that.
+pub(super) fn purpose(request: &ApiRequest, params: &AddParams) -> Result<Purpose, ApiError> {
     let query = &request.query;
     let flag = |key| query.bool(key, false).map_err(ApiError::bad_request);
-    Ok(
-        match (
-            query.get_all("folder").next(),
-            query.get("deploy"),
-            flag("raise")?,
-        ) {
-            (Some(name), "", _) => Purpose::Folder(
-                Folders(&request.cluster).key(name)?,
-                read_options(query).map_err(ApiError::bad_request)?,
-            ),
-            (Some(_), ..) => return Err(ApiError::bad_request("use either folder or deploy")),
-            (None, ..)
-                if ["follows", "keep", "keep-within", "message"]
-                    .iter()
-                    .any(|key| !query.get(key).is_empty()) =>
-            {
-                return Err(ApiError::bad_request(
-                    "follows, keep, keep-within and message need a folder; a site takes keep and message in POST /sites/{host}",
-                ));
-            }
-            (None, "", true) => Purpose::Pin(Existing::RaiseByUpload { relabels: false }),
-            (None, "", false) if flag("replace")? => Purpose::Pin(Existing::Replace),
-            (None, "", false) => Purpose::default(),
-            (None, host, _) => Purpose::Site(parse_host(host).map_err(ApiError::bad_request)?),
-        },
-    )
+    let purpose = match (
+        query.get_all("folder").next(),
+        query.get("deploy"),
+        flag("raise")?,
+    ) {
+        (Some(name), "", _) => Purpose::Folder(
+            Folders(&request.cluster).key(name)?,
+            read_options(query).map_err(ApiError::bad_request)?,
+        ),
+        (Some(_), ..) => return Err(ApiError::bad_request("use either folder or deploy")),
+        (None, ..)
+            if ["follows", "keep", "keep-within", "message"]
+                .iter()
+                .any(|key| !query.get(key).is_empty()) =>
+        {
+            return Err(ApiError::bad_request(
+                "follows, keep, keep-within and message need a folder; a site takes keep and message in POST /sites/{host}",
+            ));
+        }
+        (None, "", true) => Purpose::Pin(Existing::RaiseByUpload { relabels: false }),
+        (None, "", false) if flag("replace")? => Purpose::Pin(Existing::Replace),
+        (None, "", false) => Purpose::default(),
+        (None, host, _) => Purpose::Site(parse_host(host).map_err(ApiError::bad_request)?),
+    };
+    let checked = purpose.check(params).map_err(ApiError::from);
+    checked.map_err(ApiError::with_client_status)?;
+    Ok(purpose)
 }
 
 /// Handles `POST /add` of the REST API.
@@ -260,7 +261,7 @@ pub(super) async fn add(mut request: ApiRequest) -> Result<Response, ApiError> {
     let params = params.map_err(ApiError::bad_request)?;
     let only_hash = request.query.bool("only-hash", false);
     let only_hash = only_hash.map_err(ApiError::bad_request)?;
-    let target = UploadTarget::Cluster(request.cluster.clone(), purpose(&request)?);
+    let target = UploadTarget::Cluster(request.cluster.clone(), purpose(&request, &params)?);
     upload(
         target,
         only_hash,

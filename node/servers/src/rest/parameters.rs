@@ -200,7 +200,7 @@ parameters! {
         "folder", Text, "Name of a folder. The upload becomes its next version, unless it is unchanged.";
         "message", Text, "Message of this version.";
         "incomplete", Boolean, "Files are missing, so no older version may expire. Default: false.";
-        "follows", Integer, "Revision of the folder before the files were listed, or 0. If the folder has another one by then, a new version is incomplete. The default is the revision at the start of the request.";
+        "follows", Integer, "Revision of the folder before the files were listed, or 0. If another upload has ended since, a new version is incomplete. Retention and options that are newer stay. The default is the revision at the start of the request.";
     }
     RETENTION {
         "keep", Text, "Number of the newest versions of the folder that stay, or `all`.";

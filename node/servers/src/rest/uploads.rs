@@ -40,7 +40,7 @@ pub(super) async fn start(mut request: ApiRequest) -> Result<Response, ApiError>
         .map_err(ApiError::bad_request)?;
     let lease = request
         .cluster
-        .start_lease(purpose(&request)?, params, start)
+        .start_lease(purpose(&request, &params)?, params, start)
         .await?;
     let refusal = || {
         Reason::new(

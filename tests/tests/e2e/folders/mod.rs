@@ -170,19 +170,30 @@ fn options_of_versions_are_kept_or_refused() {
         }
         let notes = operator.ctl(peer, "folder save -m again data photos");
         assert!(notes.contains("the message is not stored"), "{notes}");
-        for query in [
-            "folder=photos&expire-in=1h",
-            "deploy=a.test&message=m",
-            "keep=3",
+        for (flags, warns) in [
+            ("--replication 1", true),
+            ("--replication 2 --metadata a=b", false),
         ] {
-            let refused = operator
-                .call(peer.rest_port(), &format!("POST /add?{query}"), "x")
-                .await;
-            assert!(
-                refused.status >= 400 && refused.text().contains("folder"),
-                "{query}: {}",
-                refused.text()
-            );
+            let notes = operator.ctl(peer, &format!("folder save {flags} data photos"));
+            assert_eq!(notes.contains("than requested"), warns, "{notes}");
+        }
+        for (query, cause) in [
+            ("folder=photos&expire-in=1h", "no expiry"),
+            ("folder=photos&no-pin=true", "needs a pin"),
+            ("folder=ipfs-files", "is the tree"),
+            ("deploy=a.test&shard=true", "no shards"),
+            ("deploy=a.test&message=m", "need a folder"),
+            ("keep=3", "need a folder"),
+        ] {
+            for route in ["add", "uploads"] {
+                let request = format!("POST /{route}?{query}");
+                let refused = operator.call(peer.rest_port(), &request, "{}").await;
+                assert!(
+                    refused.status == 400 && refused.text().contains(cause),
+                    "{request}: {}",
+                    refused.text()
+                );
+            }
         }
     });
 }
@@ -262,6 +273,28 @@ fn plain_uploads_overtake_an_earlier_run() {
         let newest = &user.get(peer, "/folders/photos").await[0]["newest"];
         assert_eq!(newest["incomplete"], true, "{newest}");
         assert_eq!(user.ctl(peer, "cat photos@1"), "current");
+    });
+}
+
+#[test]
+fn later_versions_keep_the_copies_that_an_overtaken_upload_lacks() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[0];
+        user.add(peer, "folder=photos&replication=1", "first").await;
+        let follows = user.get(peer, "/folders/photos").await[0]["revision"].clone();
+        user.add(peer, "folder=photos&replication=2", "newer").await;
+        let slow = format!("folder=photos&replication=1&follows={follows}");
+        for (query, content) in [(&*slow, "outdated"), ("folder=photos", "next")] {
+            let cid = user.add(peer, query, content).await;
+            wait_until("two copies", LIMIT, || async {
+                let status = user.get(peer, &format!("/pins/{cid}")).await.remove(0);
+                let peers = status["peer_map"].as_object().unwrap().values();
+                let copies = peers.filter(|peer| peer["status"] == "pinned").count();
+                (copies == 2).then_some(()).ok_or(status)
+            })
+            .await;
+        }
     });
 }
 

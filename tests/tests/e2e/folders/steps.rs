@@ -215,8 +215,11 @@ fn overtaken_run_ends_no_version_and_saves_again() {
         write(peer, "data/old", "old");
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let host = listener.local_addr().unwrap().to_string();
-        let save = ["folder", "save", "--keep=1", &data, "photos"].map(str::to_owned);
-        let other = save.clone();
+        let [save, other] = [
+            ("--keep=1", "--metadata=by=slow"),
+            ("--keep=3", "--metadata=by=other"),
+        ]
+        .map(|(keep, by)| ["folder", "save", keep, by, &data, "photos"].map(str::to_owned));
         let slow = spawn_blocking(move || run_ctl(&host, &save.each_ref().map(String::as_str)));
         let has_overtaken = Cell::new(false);
         let relay = async |mut client: TcpStream| {
@@ -244,6 +247,15 @@ fn overtaken_run_ends_no_version_and_saves_again() {
         assert!(code == 0 && out.starts_with("saved photos@3"), "{out}{err}");
         assert!(err.contains("photos@2 may be outdated"), "{err}");
         assert_eq!(peer.ctl(&["cat", "photos/new"]).1, "new");
+        assert!(
+            err.contains("does not have the requested retention"),
+            "{err}"
+        );
+        assert!(err.contains("metadata than requested"), "{err}");
+        assert!(err.contains("3 versions, and keeps the newest 3"), "{err}");
+        let cid = out.split_whitespace().last().unwrap();
+        let pin = crate::get(peer, &format!("/allocations/{cid}")).await;
+        assert_eq!(pin["metadata"]["by"], "other", "{pin}");
     });
 }
 
@@ -266,6 +278,48 @@ fn resumed_upload_without_follows_is_overtaken() {
         let result = user.call(port, &step("finish"), &end).await.text();
         assert!(result.contains("photos@3 may be outdated"), "{result}");
         assert_eq!(user.ctl(peer, "cat photos@2"), "current");
+    });
+}
+
+#[test]
+fn upload_is_not_resumed_with_outdated_options() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(1)).await;
+        let (peer, port) = (&cluster.peers[0], cluster.peers[0].rest_port());
+        user.add(peer, "folder=photos", "first").await;
+        let start = async |body| user.call(port, "POST /uploads?folder=photos", body).await;
+        start("{}").await;
+        user.add(peer, "folder=photos&meta-for=all", "first").await;
+        let lease: Value = start(r#"{"resume":true}"#).await.json().unwrap();
+        assert_eq!(lease["is_resumed"], false);
+    });
+}
+
+#[test]
+fn upload_warns_of_a_retention_that_was_set_meanwhile() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(1)).await;
+        let (peer, port) = (&cluster.peers[0], cluster.peers[0].rest_port());
+        user.add(peer, "folder=photos&keep=1", "first").await;
+        // The second upload makes no version.
+        for _ in 0..2 {
+            let started = user.call(port, "POST /uploads?folder=photos&keep=1", "{}");
+            let lease: Value = started.await.json().unwrap();
+            let step = |step| format!("POST /uploads/{}/{step}", lease["id"].as_str().unwrap());
+            let (root, blocks) = import_file(&"second".into(), &ImportOptions::default());
+            let block = section(&root.cid, &blocks[0].data);
+            user.try_call(port, &step("blocks"), &block).await.unwrap();
+            user.ctl(peer, "folder set --keep all photos");
+            let end = json!({"root": root.cid, "size": root.dag_size}).to_string();
+            let result = user.call(port, &step("finish"), &end).await.text();
+            assert!(
+                result.contains("does not have the requested retention")
+                    && !result.contains("outdated"),
+                "{result}"
+            );
+            assert_eq!(user.run(peer, "cat photos"), (0, "second".to_owned()));
+            assert_eq!(user.ctl(peer, "cat photos@1"), "first");
+        }
     });
 }
 

@@ -41,6 +41,17 @@ pub(super) struct Base {
     pub(super) is_trusted: bool,
 }
 
+impl Base {
+    /// Returns what an upload takes from its base.
+    pub(super) fn identity(&self) -> impl PartialEq {
+        let options = self
+            .claimed
+            .as_ref()
+            .map(|it| (it.replication, &it.metadata));
+        (self.pin.spec.cid, options)
+    }
+}
+
 /// Content that the cluster has before an upload.
 #[derive(Debug, Default)]
 pub(super) struct Nearby {

@@ -149,9 +149,11 @@ impl Cluster {
             if self.tenant().is_some() {
                 self.correct_leases().await?;
             }
+            let version = self.start_version(&purpose, &params).await?;
             let base = self.find_base(purpose.host(), &params.options.name).await?;
             let root = base.as_ref().map(|base| base.pin.spec.cid);
-            let (upload, info) = SteppedUpload::start(self, purpose, params, base, &start).await?;
+            let (upload, info) =
+                SteppedUpload::start(self, purpose, params, (version, base), &start).await?;
             let lease = Lease {
                 limits: self.1.clone(),
                 key: start.key,

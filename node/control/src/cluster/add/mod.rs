@@ -47,11 +47,12 @@ pub(super) use self::copies::AWAITED_COPIES_MAX;
 pub use self::copies::SingleCopy;
 #[doc(hidden)]
 pub use self::start::Purpose;
-pub(super) use self::trees::Copies;
 use self::{
     copies::{CopyCheck, is_selected},
     destination::{Destination, StoredCopy},
+    versions::{VersionRequest, VersionStart},
 };
+pub(super) use self::{trees::Copies, versions::check_version_options};
 use super::{
     Cluster, ClusterError,
     pins::{Commit, rules::UploadSize},
@@ -93,7 +94,7 @@ pub struct Uploaded {
     pub commit: Option<Commit>,
     /// Content that only one peer has stored, although the client requested more copies.
     pub single_copy: Option<SingleCopy>,
-    /// Warning if the content already had a pin with another name, or if another upload has overtaken a version.
+    /// Warning if the content already had a pin with another name, or if a folder differs from the options of its version.
     #[doc(hidden)]
     pub warning: Option<String>,
 }
@@ -159,8 +160,8 @@ struct ReplicatedUpload {
     /// Temporary owner of the roots, or `None` if they belong to the operator.
     owner: Option<Owner>,
     purpose: Purpose,
-    /// Revision of the folder at the start of the upload.
-    revision: Option<u64>,
+    /// Only an upload to a folder needs it.
+    start: VersionStart,
     /// Earlier pin with which the content probably shares blocks.
     base: Option<Box<base::Base>>,
     /// Start of a stream that may still move to the peers of its base.
@@ -265,14 +266,16 @@ impl UploadSession for ReplicatedUpload {
             root.map(|root| all.merge(root.into()))
         })?;
         uploaded.warning = other_name;
-        if let Purpose::Folder(key, requested) = &self.purpose {
-            let (cluster, mut options) = (&self.cluster, requested.clone());
-            options.follows = options.follows.or(self.revision);
-            uploaded.commit =
-                Some(Box::pin(cluster.commit_version(key, first.cid, &options)).await?);
-            if !options.is_incomplete {
-                uploaded.warning = Box::pin(cluster.overtaken_version(key, first.cid)).await;
-            }
+        if let Purpose::Folder(key, options) = self.purpose {
+            let spec = self.cluster.pin_spec(first.cid, &self.params.options)?;
+            let request = VersionRequest {
+                key,
+                spec,
+                options,
+                start: self.start,
+            };
+            let (commit, warning) = Box::pin(self.cluster.commit_version(request)).await?;
+            (uploaded.commit, uploaded.warning) = (Some(commit), warning);
         }
         Ok(uploaded)
     }

@@ -12,7 +12,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{ReplicatedUpload, UploadSession, base::Nearby, links::Grant, named::Opening};
+use super::{
+    ReplicatedUpload, UploadSession, base::Nearby, links::Grant, named::Opening,
+    versions::VersionStart,
+};
 use crate::cluster::{
     Cluster, ClusterError,
     health::overview::METRICS_TIMEOUT,
@@ -108,12 +111,17 @@ impl Cluster {
             if let Purpose::Folder(..) | Purpose::Site(_) = purpose {
                 Box::pin(self.wait_for_current_pins()).await?;
             }
+            let start = Box::pin(self.start_version(&purpose, &params)).await?;
             let base = Box::pin(self.find_base(purpose.host(), "")).await?;
             let opening = Opening::of(&purpose, &params, bytes);
             let upload = self
                 .start_upload_near(purpose, params, bytes, Nearby::of(base, bytes))
                 .await?;
-            Ok(Box::new(ReplicatedUpload { opening, ..upload }) as _)
+            Ok(Box::new(ReplicatedUpload {
+                start,
+                opening,
+                ..upload
+            }) as _)
         })
     }
 
@@ -186,7 +194,6 @@ impl Cluster {
         self.check_not_fenced()?;
         let owner =
             Box::pin(self.prepare_version(&purpose, &mut params, nearby.base.as_deref())).await?;
-        let revision = Box::pin(self.folder_revision(&purpose)).await?;
         let quota = self.upload_quota(&params, purpose.host()).await?;
         let is_version = !matches!(purpose, Purpose::Files(_));
         if !is_version {
@@ -197,7 +204,6 @@ impl Cluster {
         upload.size = upload.size.with_quota(quota);
         upload.base = upload.base.filter(|_| is_version);
         upload.admit_base();
-        upload.revision = revision;
         Ok(upload)
     }
 
@@ -245,7 +251,7 @@ impl Cluster {
             params,
             owner,
             purpose,
-            revision: None,
+            start: VersionStart::default(),
             base: nearby.base,
             opening: None,
             added: None,

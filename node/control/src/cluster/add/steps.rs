@@ -30,6 +30,7 @@ use super::{
     Purpose, ReplicatedUpload, UploadRoot, UploadSession,
     base::{Base, least_added},
     queries::{BlockQuery, BlockReply},
+    versions::VersionStart,
 };
 use crate::cluster::{Cluster, ClusterError, pins::rules::UploadSize};
 
@@ -135,7 +136,7 @@ impl SteppedUpload {
         cluster: &Cluster,
         purpose: Purpose,
         params: AddParams,
-        base: Option<Box<Base>>,
+        (version, base): (VersionStart, Option<Box<Base>>),
         start: &UploadStart,
     ) -> Result<(Arc<Self>, UploadLease), ClusterError> {
         if params.shard || params.no_pin || params.nocopy || params.format != AddFormat::UnixFs {
@@ -149,6 +150,7 @@ impl SteppedUpload {
             Box::pin(cluster.start_upload_near(purpose, params.clone(), start.bytes, nearby))
                 .await?,
         );
+        upload.start = version;
         // The limits apply to the distinct blocks instead.
         upload.size = UploadSize::new(&PinOptions::default())?;
         upload
@@ -179,7 +181,7 @@ impl SteppedUpload {
         ))
     }
 
-    /// Gives the upload to a repeated command. Fails if that could select other peers.
+    /// Gives the upload to a repeated command. Fails if that could select other peers, or inherit other options.
     pub(super) async fn resume(
         &self,
         cluster: &Cluster,
@@ -196,7 +198,7 @@ impl SteppedUpload {
         );
         if open.requested != *params
             || upload.purpose.host() != purpose.host()
-            || upload.base_root() != base.map(|base| base.pin.spec.cid)
+            || upload.base.as_deref().map(Base::identity) != base.map(Base::identity)
         {
             return None;
         }

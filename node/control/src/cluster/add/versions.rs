@@ -5,13 +5,12 @@ use std::time::Duration;
 use ipfs_cluster_protocol::{
     api::{add::AddParams, hint::Reason},
     claim::{ClaimCommand, Deployment, Owner},
-    id::Cid,
-    pin::Replication,
+    pin::{PinSpec, Replication},
     placement::RULES_KEY,
     records::folder::{Folder, VersionOptions, label},
     rpc::ClaimRequest,
     site::target_root,
-    state::query,
+    state::{StateHeader, StateRead, StoreError, query},
     tree::{TREE_NAME, is_tree},
 };
 use tokio::time::{Instant, sleep};
@@ -21,6 +20,94 @@ use crate::cluster::{Cluster, ClusterError, Commit, files::Files};
 
 /// Time for which a response waits for the end of older versions. Later, the leader ends them.
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Number of the newest versions among which an upload looks for its own.
+const LATER_VERSIONS_MAX: usize = 256;
+
+/// Checks the options that no version of a website or a folder can have.
+pub(in crate::cluster) fn check_version_options(params: &AddParams) -> Result<(), ClusterError> {
+    if params.shard || params.options.expire_at.is_some() {
+        let text = "a version of a site or a folder can have no shards and no expiry";
+        return Err(ClusterError::invalid(text));
+    }
+    Ok(())
+}
+
+impl Purpose {
+    /// Checks that the options of an upload suit this use.
+    pub fn check(&self, params: &AddParams) -> Result<(), ClusterError> {
+        match self {
+            Self::Pin(_) | Self::Link(_) => Ok(()),
+            // A tree relies on the sizes in its links, and on a directory as its root.
+            Self::Folder(key, _) if is_tree(key) => {
+                let text = format!("the folder {TREE_NAME} is the tree of `ipfs files`");
+                let hint = "use another name, or `add` the directory and run `files restore CID`";
+                Err(ClusterError::Invalid(Reason::new(text, hint)))
+            }
+            Self::Folder(..) | Self::Files(_) if params.no_pin => {
+                Err(ClusterError::invalid("a version needs a pin; omit no-pin"))
+            }
+            Self::Folder(..) | Self::Files(_) | Self::Site(_) => check_version_options(params),
+        }
+    }
+}
+
+/// What an upload to a folder remembers of its start.
+#[derive(Debug, Default)]
+pub(super) struct VersionStart {
+    revision: u64,
+    /// Whether the client has chosen the copies. Otherwise, the upload inherits them.
+    names_copies: bool,
+    /// Keys of the metadata that the client has chosen.
+    named_keys: Vec<String>,
+}
+
+/// Upload that asks to become the next version of a folder.
+pub(super) struct VersionRequest {
+    pub(super) key: String,
+    pub(super) spec: PinSpec,
+    pub(super) options: VersionOptions,
+    pub(super) start: VersionStart,
+}
+
+impl VersionRequest {
+    /// Describes how the folder differs from this request after its commit.
+    fn differences(&self, state: &dyn StateRead) -> Result<Vec<String>, StoreError> {
+        let (key, name, root) = (&self.key, label(&self.key), self.spec.cid);
+        let mut found = Vec::new();
+        let latest = query::newest_versions(state, key, u64::MAX, LATER_VERSIONS_MAX)?;
+        if let Some(own) = latest
+            .iter()
+            .find(|it| target_root(&it.target) == Some(root))
+        {
+            let version = format!("{name}@{}", own.number);
+            if own.is_incomplete && !self.options.is_incomplete {
+                found.push(format!(
+                    "another upload has ended meanwhile, so {version} may be outdated; it counts as incomplete, and ends no other version"
+                ));
+            }
+            let claim = query::claim(state, &root, &Owner::Version(key.clone(), own.number))?;
+            if claim.is_some_and(|claim| !self.is_met_by(&claim.spec)) {
+                found.push(format!(
+                    "{version} has other copies, rules or metadata than requested, because only a save with changed files that no other one overlaps can replace them; see `ipfs-cluster-ctl pin ls {root}`"
+                ));
+            }
+        }
+        if let Some((folder, wanted)) = query::site(state, key)?.zip(self.options.retention)
+            && folder.history.retention != wanted
+        {
+            found.push(format!(
+                "{name} has changed meanwhile, so it does not have the requested retention; to replace that, run `ipfs-cluster-ctl folder set {name}` with --keep or --keep-within"
+            ));
+        }
+        Ok(found)
+    }
+
+    fn is_met_by(&self, stored: &PinSpec) -> bool {
+        let has_value = |key: &String| stored.metadata.get(key) == self.spec.metadata.get(key);
+        (!self.start.names_copies || stored.replication == self.spec.replication)
+            && self.start.named_keys.iter().all(has_value)
+    }
+}
 
 impl Cluster {
     pub(crate) async fn require_folders(&self) -> Result<(), ClusterError> {
@@ -39,32 +126,16 @@ impl Cluster {
         params: &mut AddParams,
         base: Option<&Base>,
     ) -> Result<Option<Owner>, ClusterError> {
-        let (Some(host), options) = (purpose.host(), &mut params.options) else {
+        let Some(host) = purpose.host() else {
             return Ok(None);
         };
-
-        match purpose {
-            Purpose::Files(_) => Box::pin(Files(self).require()).await?,
-            // A tree relies on the sizes in its links, and on a directory as its root.
-            Purpose::Folder(key, _) if is_tree(key) => {
-                let text = format!("the folder {TREE_NAME} is the tree of `ipfs files`");
-                let hint = "use another name, or `add` the directory and run `files restore CID`";
-                return Err(ClusterError::Invalid(Reason::new(text, hint)));
-            }
-            _ => {}
+        purpose.check(params)?;
+        if let Purpose::Files(_) = purpose {
+            Box::pin(Files(self).require()).await?;
         }
         if let Purpose::Folder(..) | Purpose::Files(_) = purpose {
             self.require_folders().await?;
-            if params.no_pin {
-                return Err(ClusterError::invalid("a version needs a pin; omit no-pin"));
-            }
-            if matches!(purpose, Purpose::Folder(..))
-                && (params.shard || options.expire_at.is_some())
-            {
-                let text =
-                    "a version of a folder has neither shards nor an expiry; use keep-within";
-                return Err(ClusterError::invalid(text));
-            }
+            let options = &mut params.options;
             label(host).clone_into(&mut options.name);
             // A forgotten flag must not weaken a folder, or take it out of a catalog.
             if let Some(mut former) = base.and_then(|base| base.claimed.clone()) {
@@ -92,61 +163,67 @@ impl Cluster {
             .then(|| Owner::Deployment(host.to_owned())))
     }
 
-    /// Returns the revision that an upload follows if it starts now.
-    pub(super) async fn folder_revision(
+    /// Describes an upload to a folder that starts now. Precedes the search for the base, whose options must not be older.
+    pub(super) async fn start_version(
         &self,
         purpose: &Purpose,
-    ) -> Result<Option<u64>, ClusterError> {
+        params: &AddParams,
+    ) -> Result<VersionStart, ClusterError> {
         let Purpose::Folder(key, _) = purpose else {
-            return Ok(None);
+            return Ok(VersionStart::default());
         };
         let key = key.clone();
         let folder = self
             .read_state(move |state| query::site(state, &key))
             .await?;
-        Ok(Some(folder.map_or(0, |folder| folder.history.revision())))
-    }
-
-    /// Returns a warning if the newest version of a folder has this root, and is incomplete.
-    pub(super) async fn overtaken_version(&self, key: &str, root: Cid) -> Option<String> {
-        let (name, key) = (label(key), key.to_owned());
-        let newest = self.read_state(move |state| match query::site(state, &key)? {
-            Some(folder) => query::version(state, &key, folder.history.live),
-            None => Ok(None),
-        });
-        let newest = newest.await.ok()??;
-        (newest.is_incomplete && target_root(&newest.target) == Some(root)).then(|| {
-            format!(
-                "another upload has ended meanwhile, so {name}@{} may be outdated; it counts as incomplete, and ends no other version",
-                newest.number
-            )
+        let options = &params.options;
+        let factors = (
+            options.replication_factor_min,
+            options.replication_factor_max,
+        );
+        Ok(VersionStart {
+            revision: folder.map_or(0, |folder| folder.history.revision()),
+            names_copies: factors != (0, 0) && !self.is_limited(),
+            named_keys: options.metadata.keys().cloned().collect(),
         })
     }
 
-    /// Makes an upload with its copies the newest version of a folder.
+    /// Makes an upload with its copies the newest version of a folder. Warns where the result differs from the request.
     pub(super) async fn commit_version(
         &self,
-        key: &str,
-        root: Cid,
-        options: &VersionOptions,
-    ) -> Result<Commit, ClusterError> {
-        let mut version = Deployment::new(key.to_owned(), format!("/ipfs/{root}"));
+        mut request: VersionRequest,
+    ) -> Result<(Commit, Option<String>), ClusterError> {
+        request
+            .options
+            .follows
+            .get_or_insert(request.start.revision);
+        let key = request.key.clone();
+        let mut version = Deployment::new(key.clone(), format!("/ipfs/{}", request.spec.cid));
         self.2
             .user
             .as_deref()
             .unwrap_or_default()
             .clone_into(&mut version.by);
-        (version.needs_pin, version.folder) = (true, Some(options.clone().into()));
+        (version.needs_pin, version.folder) = (true, Some(request.options.clone().into()));
         let index = self
             .write_claims(ClaimRequest::Command(ClaimCommand::Deploy(version)))
             .await?
             .index;
         self.wait_for_events(index).await;
-        self.expire_versions(key).await;
-        Ok(Commit {
-            index,
-            epoch: self.epoch(),
-        })
+        let compare = move |state: &dyn StateRead| {
+            let is_applied = StateHeader::load(state)?.index >= index;
+            is_applied.then(|| request.differences(state)).transpose()
+        };
+        let warning = match self.read_state(compare).await {
+            Ok(Some(found)) => (!found.is_empty()).then(|| found.join("; ")),
+            _ => Some(format!(
+                "this peer lags, and has not checked whether the version is complete and has its options; see `ipfs-cluster-ctl folder history {}`",
+                label(&key)
+            )),
+        };
+        self.expire_versions(&key).await;
+        let epoch = self.epoch();
+        Ok((Commit { index, epoch }, warning))
     }
 
     /// Ends the due versions of a folder as soon as the newest one has its copies.

@@ -18,7 +18,7 @@ use ipfs_cluster_protocol::{
 };
 use ipfs_cluster_runtime::env::wall_clock;
 
-use crate::cluster::{Cluster, ClusterError};
+use crate::cluster::{Cluster, ClusterError, add::check_version_options};
 
 fn unsupported(option: &str) -> ClusterError {
     Refusal::Option(format!("only the operator can use {option}")).into()
@@ -81,10 +81,8 @@ impl Cluster {
         params: &AddParams,
         host: Option<&str>,
     ) -> Result<Option<(u64, Refusal)>, ClusterError> {
-        if host.is_some() && (params.shard || params.options.expire_at.is_some()) {
-            return Err(ClusterError::invalid(
-                "a version of a site or a folder can have no shards and no expiry",
-            ));
+        if host.is_some() {
+            check_version_options(params)?;
         }
         if !self.is_limited() {
             return Ok(None);
