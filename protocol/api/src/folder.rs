@@ -35,7 +35,7 @@ pub struct FolderInfo {
     /// Time from which the age of the oldest version counts. Absent if that is the newest one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_replaced_at: Option<Time>,
-    /// Number for the parameter `follows`. It changes with each upload, also an unchanged one, with each new retention, and with the restore of a later version.
+    /// Number for the parameter `follows`. It changes with each upload, also an unchanged one, and with each other change of the retention or the newest version.
     #[serde(default)]
     pub revision: u64,
 }

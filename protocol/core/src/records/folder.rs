@@ -145,8 +145,8 @@ pub struct VersionOptions {
     #[serde(rename = "b", default, skip_serializing_if = "Vec::is_empty")]
     pub branches: Vec<Branch>,
     /// Revision of the folder when the client began to list its files, or 0. After another save, the list may be
-    /// outdated: a new version counts as incomplete, and keeps the copies, rules and metadata of the folder.
-    /// After any change of the revision, the retention can only grow.
+    /// outdated: a new version counts as incomplete. After any change of the revision, the folder keeps its rules and its
+    /// size limit, and the version can only add to its retention, copies and metadata.
     #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
     pub follows: Option<u64>,
 }

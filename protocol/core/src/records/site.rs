@@ -130,18 +130,18 @@ pub struct History {
     /// Revision that the last save has given a folder, or 0 if its feature level had none.
     #[serde(rename = "s", default, skip_serializing_if = "is_default")]
     pub(crate) save_mark: u64,
-    /// Revision that a new retention has given a folder since then, or 0.
+    /// Revision that a new retention or an edit of the newest version has given a folder since then, or 0.
     #[serde(rename = "t", default, skip_serializing_if = "is_default")]
-    pub(crate) retention_mark: u64,
+    pub(crate) settings_mark: u64,
 }
 
 impl History {
-    /// Returns a number that changes with each save and each new retention of a folder, and that a later folder of its name
+    /// Returns a number that changes with each save of a folder and each change of its settings, and that a later folder of its name
     /// does not repeat.
     #[doc(hidden)]
     #[must_use]
     pub fn revision(&self) -> u64 {
-        self.revision_of_save().max(self.retention_mark)
+        self.revision_of_save().max(self.settings_mark)
     }
 
     pub(crate) fn revision_of_save(&self) -> u64 {
@@ -154,7 +154,7 @@ impl History {
     /// Removes the revision, so that the backups of an unchanged folder are equal.
     #[doc(hidden)]
     pub fn clear_revision(&mut self) {
-        (self.save_mark, self.retention_mark) = (0, 0);
+        (self.save_mark, self.settings_mark) = (0, 0);
     }
 
     /// Returns whether the website has no version.

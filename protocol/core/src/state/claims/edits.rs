@@ -35,6 +35,7 @@ impl CommandContext<'_> {
             .and_then(|(_, row)| row.claims)
             .map_or(1, |all| all.count());
         placement.is_submission = tenant.is_none() || all <= claims.len() as u64;
+        self.note_edit(&claims)?;
         Ok(self.change_claims(
             cid,
             ClaimChange {

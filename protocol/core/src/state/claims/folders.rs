@@ -93,7 +93,7 @@ impl CommandContext<'_> {
         let note = (history.retention != folder.history.retention).then(|| "retention".to_owned());
         folder.history = history;
         if note.is_some() {
-            self.note_retention(&mut folder);
+            self.note_settings(&mut folder);
         }
         self.reschedule_expiry(&mut folder)?;
         Ok(self.write_site(folder, note)?)
@@ -125,7 +125,7 @@ impl CommandContext<'_> {
             }
         }
         let retention = &mut folder.history.retention;
-        *retention = match outcome.keeps_retention {
+        *retention = match outcome.keeps_settings {
             true => retention.widened_by(options.retention),
             false => options.retention.unwrap_or(*retention),
         };
@@ -227,7 +227,7 @@ impl CommandContext<'_> {
     ) -> Result<(), CommandError> {
         let mut folder = self.existing_site(key)?;
         folder.history.retention = retention;
-        self.note_retention(&mut folder);
+        self.note_settings(&mut folder);
         self.schedule_expiry(&mut folder)?;
         Ok(self.write_site(folder, Some("retention".to_owned()))?)
     }

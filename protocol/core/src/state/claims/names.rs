@@ -11,7 +11,7 @@ use crate::{
     limits::TENANT_REQUESTS_PER_PIN_MAX,
     name::Name,
     pin::PinSpec,
-    placement::RULES_KEY,
+    placement::{PlacementOptions, RULES_KEY},
     records::folder::split_key,
     site::target_root,
     state::{
@@ -124,7 +124,8 @@ impl CommandContext<'_> {
             row.spec = own.clone();
         }
         let is_enough = |own: &PinSpec| own.expire_at.is_none() && own.covers(&row.spec);
-        if store::get(self.tx, seq, &owner)?.is_some_and(|claim| is_enough(&claim.spec)) {
+        let own = store::get(self.tx, seq, &owner)?.map(|claim| claim.spec);
+        if own.as_ref().is_some_and(is_enough) {
             return Ok(None);
         }
         let mut spec = PinSpec::new(*cid, row.spec.replication);
@@ -132,10 +133,14 @@ impl CommandContext<'_> {
         spec.name = name.map_or(row.spec.name, str::to_owned);
         spec.metadata = row.spec.metadata;
         spec.metadata.retain(|key, _| key == RULES_KEY);
-        if matches!(&owner, Owner::Version(key, _) if split_key(key).is_some())
-            && let Some(stand_in) = stand_ins.first()
-        {
-            take_metadata(&mut spec, &stand_in.spec);
+        if matches!(&owner, Owner::Version(key, _) if split_key(key).is_some()) {
+            if let Some(own) = own.filter(|_| self.has_revisions()) {
+                // Later versions inherit these options.
+                PlacementOptions::inherit(&mut spec.metadata, &own.metadata);
+                spec = own.raised_to(&spec);
+            } else if let Some(stand_in) = stand_ins.first() {
+                take_metadata(&mut spec, &stand_in.spec);
+            }
         }
         if spec.check_restored_limits().is_err() {
             spec.name.clear();

@@ -5,12 +5,11 @@
 use super::{change::ClaimChange, folders::take_metadata};
 use crate::{
     claim::{Claim, Deployment, Owner},
-    command::LEVEL_REVISIONS,
+    command::{LEVEL_REVISIONS, Rejection},
     pin::PinSpec,
-    placement::MAX_SIZE_KEY,
-    records::version::Version,
+    records::{folder::split_key, version::Version},
     site::{Site, target_root},
-    state::{pin_commands::CommandContext, tx::StoreError},
+    state::{apply::CommandError, pin_commands::CommandContext, tx::StoreError},
 };
 
 /// Result of the comparison of a save with its folder.
@@ -18,8 +17,8 @@ use crate::{
 pub(super) struct Outcome {
     /// Whether another save has ended since the client began to list its files.
     pub(super) is_overtaken: bool,
-    /// Whether the retention may be newer than the save.
-    pub(super) keeps_retention: bool,
+    /// Whether the retention, the copies, the rules or the metadata may be newer than the save.
+    pub(super) keeps_settings: bool,
     pub(super) is_incomplete: bool,
 }
 
@@ -36,14 +35,14 @@ impl Outcome {
             });
         Self {
             is_overtaken,
-            keeps_retention: follows.is_some_and(|known| known != latest),
+            keeps_settings: follows.is_some_and(|known| known != latest),
             is_incomplete,
         }
     }
 }
 
 impl CommandContext<'_> {
-    fn has_revisions(&self) -> bool {
+    pub(super) fn has_revisions(&self) -> bool {
         self.header.feature_level >= LEVEL_REVISIONS
     }
 
@@ -60,13 +59,13 @@ impl CommandContext<'_> {
     pub(super) fn note_save(&self, folder: &mut Site, has_follows: bool) {
         if self.has_revisions() || has_follows || folder.history.save_mark > 0 {
             let mark = self.next_revision(folder);
-            (folder.history.save_mark, folder.history.retention_mark) = (mark, 0);
+            (folder.history.save_mark, folder.history.settings_mark) = (mark, 0);
         }
     }
 
-    pub(super) fn note_retention(&self, folder: &mut Site) {
+    pub(super) fn note_settings(&self, folder: &mut Site) {
         if self.has_revisions() {
-            folder.history.retention_mark = self.next_revision(folder);
+            folder.history.settings_mark = self.next_revision(folder);
         }
     }
 
@@ -80,20 +79,47 @@ impl CommandContext<'_> {
         target_root(target).map_or(Ok(None), |root| self.claim(&root, &owner))
     }
 
-    /// Returns the options of the newest version if they are newer than a save.
+    /// Gives the folders a new revision whose newest versions are among the owners of edited claims.
+    pub(super) fn note_edit(&mut self, claims: &[Claim]) -> Result<(), StoreError> {
+        for claim in claims {
+            if let Owner::Version(key, number) = &claim.owner
+                && self.has_revisions()
+                && split_key(key).is_some()
+                && let Some(mut folder) = self.site(key)?
+                && folder.history.live == *number
+            {
+                self.note_settings(&mut folder);
+                self.write_site(folder, None)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the options of the newest version if they may be newer than a save. Fails if its content exceeds their limit.
     pub(super) fn newer_options(
         &self,
         folder: &Site,
+        target: &str,
         outcome: Outcome,
-    ) -> Result<Option<PinSpec>, StoreError> {
-        if !(outcome.is_overtaken && self.has_revisions()) {
+    ) -> Result<Option<PinSpec>, CommandError> {
+        if !(outcome.keeps_settings && self.has_revisions()) {
             return Ok(None);
         }
-        let live = self.version_claim(&folder.host, folder.history.live, &folder.target)?;
-        Ok(live.map(|claim| claim.spec))
+        let Some(live) = self.version_claim(&folder.host, folder.history.live, &folder.target)?
+        else {
+            return Ok(None);
+        };
+        if let Some(root) = target_root(target)
+            && let Some((_, row)) = self.live_row(&root)?
+            && let Err(error) = live.spec.placement().check_size(row.spec.size)
+        {
+            let text = format!("the folder has changed meanwhile, and keeps its limit: {error}");
+            return Err(Rejection::LimitExceeded(text).into());
+        }
+        Ok(Some(live.spec))
     }
 
-    /// Gives a version the `newer` copies, rules and metadata, which later versions inherit. It only adds metadata and copies.
+    /// Gives a version the `newer` options, which later versions inherit. It adds its metadata, and under the same rules its copies.
     pub(super) fn keep_options(
         &mut self,
         version: &Version,
@@ -104,16 +130,13 @@ impl CommandContext<'_> {
             return Ok(());
         };
         let mut own = claim.spec.clone();
-        let (spec, placement) = (&mut claim.spec, newer.placement());
+        let spec = &mut claim.spec;
         // No peers may exist for the copies of one save under the rules of the other.
-        spec.replication = match own.placement().rules == placement.rules {
+        spec.replication = match own.placement().rules == newer.placement().rules {
             true => newer.replication.join(own.replication),
             false => newer.replication,
         };
         spec.metadata.clone_from(&newer.metadata);
-        if placement.max_size.is_some_and(|limit| limit < own.size) {
-            spec.metadata.remove(MAX_SIZE_KEY);
-        }
         if spec.check_restored_limits().is_err() {
             (spec.origins, spec.user_allocations) = Default::default();
         }

@@ -146,6 +146,7 @@ impl CommandContext<'_> {
         let keep = site.preview.as_ref().map_or(deployment.keep, |_| Some(1));
         let (number, existing) = self.version_for(&site, deployment)?;
         let outcome = Outcome::of(deployment, &site, existing.as_ref());
+        let newer = self.newer_options(&site, target, outcome)?;
         let version = match existing {
             Some(version) => version,
             None => {
@@ -157,7 +158,6 @@ impl CommandContext<'_> {
                 self.new_version(&mut site, number, deployment)?
             }
         };
-        let newer = self.newer_options(&site, outcome)?;
         self.claim_version(&version, deployment.site(), deployment.number.is_some())?;
         if let Some(newer) = newer {
             self.keep_options(&version, &newer)?;
@@ -472,6 +472,9 @@ impl CommandContext<'_> {
                 self.claim_like_pin(owner, &cid, Some(label(host)), tenant, true)?
         {
             self.change_claims(&cid, claim)?;
+            if site.history.live == *number && split_key(host).is_some() {
+                self.note_settings(&mut site);
+            }
         }
         if is_successor {
             if let Some(mut former) = query::version(self.tx, host, site.history.live)? {

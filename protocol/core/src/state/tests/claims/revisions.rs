@@ -2,13 +2,14 @@
 
 use std::num::NonZeroU64;
 
-use super::{TestState, add_claim, at_level, cid, target, tenants::sized};
+use super::{TestState, add_claim, at_level, cid, target, tenants::sized, trash::edit};
 use crate::{
     claim::{ClaimCommand, Deployment, Owner},
     command::{Command, LEVEL_REVISIONS},
+    edit::PinEdit,
     pin::Replication,
     placement::{MAX_SIZE_KEY, RULES_KEY},
-    records::folder::Retention,
+    records::{RecordChange, folder::Retention, version::Version},
     site::History,
     state::query,
 };
@@ -55,6 +56,14 @@ fn save(
     ]
 }
 
+fn set_copies(n: u8) -> Command {
+    let two = PinEdit {
+        factors: (2, 2),
+        ..PinEdit::default()
+    };
+    Command::Claim(edit(n, two))
+}
+
 fn apply_all(state: &mut TestState, commands: [Command; 2]) {
     commands.into_iter().for_each(|it| _ = state.apply_ok(it));
 }
@@ -63,6 +72,7 @@ fn apply_all(state: &mut TestState, commands: [Command; 2]) {
 pub(super) fn commands(state: &TestState, n: u8, choice: u8) -> Vec<Command> {
     let (follows, is_set) = (history(state).revision(), |bit: u8| choice >> bit & 1 == 1);
     let mut commands = Vec::from_iter(is_set(0).then(|| retain(3)));
+    commands.extend((choice == 0).then(|| set_copies(n)));
     if is_set(1) {
         commands.extend(save(n % 3 + 1, follows, 2, (2, &[("for", "all")])));
     }
@@ -71,7 +81,7 @@ pub(super) fn commands(state: &TestState, n: u8, choice: u8) -> Vec<Command> {
 }
 
 #[test]
-fn overtaken_save_only_adds_to_the_options_of_the_folder() {
+fn overtaken_save_only_adds_options() {
     let newer = [("a", "new"), (RULES_KEY, "zone=b")];
     let older = [("a", "old"), ("b", "old"), (RULES_KEY, "zone=a")];
     // The slow save has other content, or the same.
@@ -106,7 +116,6 @@ fn overtaken_save_leaves_a_placement_that_peers_can_meet() {
         ((3, &[]), (1, &[rule]), (3, &[])),
         ((1, &[rule]), (3, &[]), (1, &[rule])),
         ((1, &[limit]), (1, &[]), (1, &[limit])),
-        ((1, &[(MAX_SIZE_KEY, "29")]), (1, &[]), (1, &[])),
     ] {
         let state = &mut at_level(3, LEVEL_REVISIONS);
         apply_all(state, save(1, 0, 0, newer));
@@ -121,6 +130,57 @@ fn overtaken_save_leaves_a_placement_that_peers_can_meet() {
             (copies(expected.0), expected.1)
         );
     }
+}
+
+#[test]
+fn overtaken_save_fails_at_a_newer_size_limit() {
+    let state = &mut at_level(3, LEVEL_REVISIONS);
+    apply_all(state, save(1, 0, 0, (1, &[(MAX_SIZE_KEY, "30")])));
+    let [_, version] = save(2, 0, 0, (1, &[]));
+    state.apply_ok(add_claim(Owner::Deployment(KEY.to_owned()), sized(2, 31)));
+    let refusal = state.rejected(version).to_string();
+    assert!(refusal.contains("max-size of 30 bytes"), "{refusal}");
+}
+
+#[test]
+fn save_keeps_the_copies_that_an_edit_has_set_meanwhile() {
+    let state = &mut at_level(3, LEVEL_REVISIONS);
+    apply_all(state, save(1, 0, 0, (1, &[])));
+    let follows = history(state).revision();
+    state.apply_ok(set_copies(1));
+    apply_all(state, save(2, follows, 0, (1, &[])));
+    let pin = query::pin_by_cid(&state.model, &cid(2)).unwrap().unwrap();
+    let version = query::version(&state.model, KEY, 2).unwrap().unwrap();
+    assert_eq!(
+        (pin.spec.replication, version.is_incomplete),
+        (copies(2), false)
+    );
+}
+
+#[test]
+fn restore_of_more_copies_leaves_the_other_options() {
+    let (state, options) = (
+        &mut at_level(3, LEVEL_REVISIONS),
+        [("a", "b"), (MAX_SIZE_KEY, "30")],
+    );
+    apply_all(state, save(1, 0, 0, (1, &options)));
+    let follows = history(state).revision();
+    let mut saved = sized(1, 30);
+    saved.replication = copies(2);
+    state.apply_ok(add_claim(Owner::Backup, saved));
+    let version = query::version(&state.model, KEY, 1).unwrap().unwrap();
+    state.apply_ok(RecordChange::new::<Version>(&version).into());
+    apply_all(state, save(2, follows, 0, (1, &[])));
+    let spec = query::pin_by_cid(&state.model, &cid(2))
+        .unwrap()
+        .unwrap()
+        .spec;
+    assert_eq!(spec.replication, copies(2));
+    assert!(
+        options
+            .iter()
+            .all(|(key, value)| spec.metadata[*key] == *value)
+    );
 }
 
 #[test]
