@@ -324,6 +324,28 @@ fn upload_warns_of_a_retention_that_was_set_meanwhile() {
 }
 
 #[test]
+fn upload_outlasts_the_removal_of_a_receiver() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(3)).await;
+        let (peer, port) = (&cluster.peers[0], cluster.peers[0].rest_port());
+        let start = "POST /uploads?folder=photos&replication=2";
+        let lease: Value = user.call(port, start, "{}").await.json().unwrap();
+        let step = |step| format!("POST /uploads/{}/{step}", lease["id"].as_str().unwrap());
+        let (root, blocks) = import_file(&"content".into(), &ImportOptions::default());
+        let block = section(&root.cid, &blocks[0].data);
+        user.try_call(port, &step("blocks"), &block).await.unwrap();
+        let own = &user.get(peer, "/id").await[0]["id"];
+        let mut receivers = lease["allocations"].as_array().unwrap().iter();
+        let removed = receivers.find(|id| *id != own).unwrap().as_str().unwrap();
+        user.ctl(peer, &format!("peers rm --no-drain --yes {removed}"));
+        let end = json!({"root": root.cid, "size": root.dag_size}).to_string();
+        let result = user.call(port, &step("finish"), &end).await;
+        assert_eq!(result.status, 200, "{}", result.text());
+        assert_eq!(user.ctl(peer, "cat photos"), "content");
+    });
+}
+
+#[test]
 fn cache_keeps_no_outdated_attributes() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;

@@ -1,7 +1,10 @@
 //! Selects the holders for the write of a pin.
 
 use ipfs_cluster_protocol::{
-    api::tally::{CopyState, Holder, Tally},
+    api::{
+        hint::Reason,
+        tally::{CopyState, Holder, Tally},
+    },
     claim::{Claim, Owner},
     edit::PinEdit,
     id::PeerId,
@@ -16,6 +19,39 @@ use super::{Leader, decision::Known};
 impl Leader {
     /// Returns the peers for the command that gives an owner `spec`. The state machine keeps the present ones.
     pub(super) async fn holders(
+        &self,
+        intent: &PinIntent,
+        owner: Owner,
+        spec: &PinSpec,
+        known: &Known,
+    ) -> Result<Vec<PeerId>, WriteError> {
+        let (current, cid) = (known.pin.as_ref(), spec.cid);
+        let selected = Box::pin(self.select_holders(intent, owner.clone(), spec, known)).await;
+        let Err(WriteError::Invalid(cause)) = &selected else {
+            return selected;
+        };
+        let shared = self.shared_spec(current, owner, spec).await?;
+        let rules = shared.map(|it| it.placement().rules).unwrap_or_default();
+        if rules.is_empty() || rules == spec.placement().rules {
+            return selected;
+        }
+        Err(WriteError::Invalid(match intent.claimant {
+            Claimant::Tenant(..) => Reason::new(
+                "not enough peers can store this content",
+                format!("ask the operator to run `ipfs-cluster-ctl pin explain {cid}`"),
+            ),
+            _ => Reason::new(
+                format!(
+                    "the content has an earlier pin or version, whose placement rules stay: {cause}"
+                ),
+                format!(
+                    "change these rules with `ipfs-cluster-ctl pin set {cid} --on RULES`, or ask for fewer copies"
+                ),
+            ),
+        }))
+    }
+
+    async fn select_holders(
         &self,
         intent: &PinIntent,
         owner: Owner,
@@ -127,12 +163,17 @@ impl Leader {
             self.reserve(peers, spec.pin_update.map_or(planned.size, |_| 0));
         }
         let is_enough = peers.len() >= usize::try_from(planned.replication.min()).unwrap_or(0);
-        if is_placed || planned.replication == spec.replication && (is_enough || present.is_empty())
-        {
+        let members = self.0.consensus.members().borrow().clone();
+        let is_member = |peer: &PeerId| members.members.contains_key(peer);
+        let is_like_request =
+            planned.replication == spec.replication && (is_enough || present.is_empty());
+        // A receiver may have left the cluster during the upload.
+        if (is_placed || is_like_request) && peers.iter().all(is_member) {
             return self.enforce_rules(planned, peers.to_vec()).await;
         }
         let others = present.iter().filter(|peer| !peers.contains(peer));
-        let known: Vec<PeerId> = peers.iter().chain(others).cloned().collect();
+        let mut known: Vec<PeerId> = peers.iter().chain(others).cloned().collect();
+        known.retain(is_member);
         self.select_peers(planned, &known, planned.size).await
     }
 

@@ -77,9 +77,9 @@ impl Leader {
         deadline: Instant,
     ) -> Result<Written, WriteError> {
         let intent = Arc::new(intent);
-        // The only holder of an upload must not leave with content that its last check has missed.
+        // A receiver of an upload must not leave with content that its last check has missed. The others may have failed or left.
         let _members = match &intent.peers {
-            Peers::Stored(peers) if peers.len() < 2 => Some(self.hold_members().await),
+            Peers::Stored(_) => Some(self.hold_members().await),
             _ => None,
         };
         // Most pins of a list are missing, and need no read.

@@ -30,7 +30,7 @@ use super::{
 
 /// Time limit for the transfer of the leadership before the removal of the leader.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(8);
-/// Time limit for the last check of the copies, during which releases and some uploads wait.
+/// Time limit for the last check of the copies, during which releases and the pins of uploads wait.
 const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Result of a removal that must not lose a pin.
