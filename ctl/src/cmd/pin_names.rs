@@ -138,6 +138,12 @@ impl CommandContext {
         match parse_link(text) {
             Err(invalid) => match self.cid_of_name(text).await? {
                 Some(cid) => Ok(ContentLink::Cid(cid)),
+                // The pins of a tenant do not include its versions.
+                None if check_name(text).is_ok()
+                    && matches!(self.client.folder(text).await, Ok(Some(_))) =>
+                {
+                    Err(self.refuse_versions(text).await)
+                }
                 None => {
                     let version = self.version_named(text).await?;
                     version.ok_or_else(|| unknown_name(text, invalid, "pin", "pin ls"))
@@ -273,25 +279,27 @@ impl CommandContext {
             Ok(own.iter().chain(&further).map(|pin| pin.cid).collect())
         };
         match searching(&printable(name), found).await {
-            Ok(_) if is_version => {
-                self.note_hidden_pins(name, "").await;
-                let text = printable(&format!(
-                    "\"{name}\" is the name of a folder or a site, which has versions"
-                ));
-                let other = "use NAME@VERSION of a folder, or a CID from `ipfs-cluster-ctl folder history`, `site history` or `pin ls`";
-                let quoted = shell_quoted(name);
-                let hint = match self.only_reads {
-                    true => format!(
-                        "{other}; with `status` and `verify`, --name NAME selects all pins that `pin ls` shows under this name"
-                    ),
-                    false => format!(
-                        "to remove it, run `ipfs-cluster-ctl folder rm {quoted}[@NUMBER]` or `site rm {quoted}`; for other commands, {other}"
-                    ),
-                };
-                Err(CommandError::local("selecting the pin", text).with_hint(hint))
-            }
+            Ok(_) if is_version => Err(self.refuse_versions(name).await),
             found => unique(name, found, "pin ls"),
         }
+    }
+
+    /// Returns the error for the name of a folder or a site in the place of one pin.
+    async fn refuse_versions(&self, name: &str) -> CommandError {
+        self.note_hidden_pins(name, "").await;
+        let text = printable(&format!(
+            "\"{name}\" is the name of a folder or a site, which has versions"
+        ));
+        let other = "use NAME@VERSION of a folder, or a CID from `ipfs-cluster-ctl folder history`, `site history` or `pin ls`";
+        let hint = match self.only_reads {
+            true => format!(
+                "{other}; with `status` and `verify`, --name NAME selects all pins that `pin ls` shows under this name"
+            ),
+            false => format!(
+                "to remove it, run `ipfs-cluster-ctl folder rm NAME[@VERSION]` or `site rm NAME`; for other commands, {other}"
+            ),
+        };
+        CommandError::local("selecting the pin", text).with_hint(hint)
     }
 
     /// Like [`Self::cid`], with the names in the trash.

@@ -61,6 +61,37 @@ async fn two_regions() -> Cluster {
 }
 
 #[test]
+fn folder_save_names_earlier_rules() {
+    run_test(async {
+        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
+        let peer = &cluster.peers[0];
+        let save = |code, flags: &str, name: &str, content: &str| {
+            fs::write(dir.path().join("file"), content).unwrap();
+            let path = dir.path().display();
+            ctl(peer, code, &format!("folder save {flags} {path} {name}"))
+        };
+        let first = save(0, "--on region=us --replication 1", "us", "shared");
+        assert!(!first.contains("warning"), "{first}");
+        let refused = save(2, "--replication 2", "two", "shared");
+        assert!(refused.contains("whose placement rules stay"), "{refused}");
+        save(0, "--replication -1 --keep 1", "everywhere", "own");
+        let confined = save(0, "--keep 1", "everywhere", "shared");
+        assert!(
+            confined.contains("whose placement rules decide"),
+            "{confined}"
+        );
+        assert!(confined.contains("has 2 versions"), "{confined}");
+        let cid = first.split_whitespace().nth(2).unwrap();
+        assert_eq!(peer.ctl(&["pin", "set", cid, "--on", ""]).0, 0);
+        until(peer, "/folders/everywhere", |folder| {
+            folder["versions"] == 1
+        })
+        .await;
+        save(0, "--replication 2", "two", "shared");
+    });
+}
+
+#[test]
 fn rules_apply_to_all_kinds_of_requests() {
     run_test(async {
         let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());

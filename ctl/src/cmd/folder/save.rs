@@ -261,13 +261,12 @@ impl CommandContext {
         round: u32,
     ) -> Result<Option<ExitReason>, CommandError> {
         let before = self.client.begin_version(&args.name, &mut version).await?;
-        let newest = before.as_ref().map_or(0, |folder| folder.newest.number);
         let mut tree = args.read_files(params)?;
         let mut display = display_of(&mut tree);
         version.is_incomplete = display.problems > 0;
         let mut params = args.params(self.client.cid_profile().await?)?;
         // The first round has applied the flags as far as they weaken nothing that is newer.
-        if round > 1 {
+        if round > 1 && before.is_some() {
             (params.options, version.retention) = Default::default();
         }
         let (retention, lacks_files) = (version.retention, version.is_incomplete);
@@ -295,24 +294,26 @@ impl CommandContext {
         let (own, folder) = self.find_saved(&args.name, report.root).await?;
         let repeats = own.incomplete && display.problems == 0;
         if repeats && round < ROUNDS_MAX {
+            eprintln!("saving again with a current list of the files");
             return Ok(None);
         }
+        let is_known =
+            |it: &FolderInfo| (it.newest.number, &it.newest.target) == (own.number, &own.target);
+        let is_new = !before.as_ref().is_some_and(is_known);
         let saved = Saved {
             name: &args.name,
             version: own.number,
             cid: report.root,
-            unchanged: round == 1 && own.number == newest,
+            unchanged: round == 1 && !is_new,
             incomplete: own.incomplete,
             read_bytes: report.read_bytes,
             sent_bytes: report.sent_bytes,
         };
         self.encoding.print(&saved)?;
-        if saved.unchanged && !args.message.is_empty() && args.message != own.message {
-            eprintln!("note: the message is not stored, because there is no new version");
+        if !args.message.is_empty() && args.message != own.message {
+            eprintln!("note: the message is not stored, because a version with these files exists");
         }
-        let versions = before.map_or(0, |before| {
-            before.versions + u64::from(own.number != newest)
-        });
+        let versions = before.map_or(0, |before| before.versions + u64::from(is_new));
         self.print_retention(&folder, versions, &expiry.undo).await;
         if display.problems > 0 {
             let paths = counted(display.problems, "path");

@@ -249,6 +249,7 @@ fn read_of_a_folder_names_the_pin_with_its_name() {
                 save(user, peer, "");
             }
             assert_eq!(user.run(peer, "cat photos/log"), (0, "2".to_owned()));
+            user.refused(peer, "pin rm photos", "folder rm NAME");
             let cid = user.add(peer, "name=photos", "other").await;
             user.refused(peer, "pin rm photos", &cid);
             let (code, printed) = user.run(peer, "ls photos");

@@ -6,7 +6,7 @@ use ipfs_cluster_protocol::{
     api::{add::AddParams, hint::Reason},
     claim::{ClaimCommand, Deployment, Owner},
     pin::{PinSpec, Replication},
-    placement::RULES_KEY,
+    placement::{MAX_SIZE_KEY, RULES_KEY},
     records::folder::{Folder, VersionOptions, label},
     rpc::ClaimRequest,
     site::target_root,
@@ -51,7 +51,7 @@ impl Purpose {
     }
 }
 
-/// What an upload to a folder remembers of its start.
+/// Facts from the start of an upload to a folder.
 #[derive(Debug, Default)]
 pub(super) struct VersionStart {
     revision: u64,
@@ -86,9 +86,22 @@ impl VersionRequest {
                 ));
             }
             let claim = query::claim(state, &root, &Owner::Version(key.clone(), own.number))?;
-            if claim.is_some_and(|claim| !self.is_met_by(&claim.spec)) {
+            let pin = query::pin_by_cid(state, &root)?;
+            if claim
+                .as_ref()
+                .is_some_and(|claim| !self.is_met_by(&claim.spec))
+            {
                 found.push(format!(
-                    "{version} has other copies, rules or metadata than requested, because only a save with changed files that no other one overlaps can replace them; see `ipfs-cluster-ctl pin ls {root}`"
+                    "{version} has other copies, rules or metadata than requested, because a save replaces them only with changed files, and if nothing else changes the folder meanwhile; see `ipfs-cluster-ctl pin ls {root}`"
+                ));
+            }
+            // A tenant learns nothing about other owners.
+            if let Some((claim, pin)) = claim.zip(pin)
+                && claim.tenant().is_none()
+                && claim.spec.placement().rules != pin.spec.placement().rules
+            {
+                found.push(format!(
+                    "{version} has the content of an earlier pin or version, whose placement rules decide where the copies are; see `ipfs-cluster-ctl pin explain {root}`, and change them with `pin set {root} --on RULES`"
                 ));
             }
         }
@@ -103,7 +116,12 @@ impl VersionRequest {
     }
 
     fn is_met_by(&self, stored: &PinSpec) -> bool {
-        let has_value = |key: &String| stored.metadata.get(key) == self.spec.metadata.get(key);
+        let (found, wanted) = (stored.placement(), self.spec.placement());
+        let has_value = |key: &String| match key.as_str() {
+            RULES_KEY => found.rules == wanted.rules,
+            MAX_SIZE_KEY => found.max_size == wanted.max_size,
+            _ => stored.metadata.get(key) == self.spec.metadata.get(key),
+        };
         (!self.start.names_copies || stored.replication == self.spec.replication)
             && self.start.named_keys.iter().all(has_value)
     }

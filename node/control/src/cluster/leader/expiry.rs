@@ -6,7 +6,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures::{StreamExt, stream};
 use ipfs_cluster_protocol::{
-    claim::ClaimCommand,
+    api::tally::Tally,
+    claim::{ClaimCommand, Owner},
     command::{Command, LEVEL_OPERATIONS},
     id::{PinSeq, Rev},
     limits::EXPIRED_PINS_MAX,
@@ -189,17 +190,28 @@ impl Leader {
     /// Returns the command that ends the due versions of a folder, if the newest one has its minimum number of copies.
     pub(crate) async fn expiry_of_versions(&self, Folder(folder): &Folder) -> Option<ClaimCommand> {
         let root = target_root(&folder.target)?;
-        let newest = self
-            .read_state(move |state| query::pin_by_cid(state, &root))
-            .await
-            .ok()??;
+        let owner = Owner::Version(folder.host.clone(), folder.history.live);
+        let read = move |state: &dyn StateRead| {
+            Ok((
+                query::pin_by_cid(state, &root)?,
+                query::claim(state, &root, &owner)?,
+            ))
+        };
+        let (Some(newest), claim) = self.read_state(read).await.ok()? else {
+            return None;
+        };
         let ((tally, mut whole), down) = (
             self.reported_copies(&newest),
             self.0.monitor.uncounted_members(),
         );
         whole.retain(|peer| !down.contains(peer));
         let now = self.0.monitor.earliest_time().unwrap_or_default();
-        (whole.len() >= tally.minimum().max(1) as usize)
+        // The rules of another owner can confine the pin of a version that asks for all peers.
+        let members = tally.members as usize;
+        let own = claim.map_or(1, |claim| {
+            Tally::new(claim.spec.holders(), members, []).minimum()
+        });
+        (whole.len() >= tally.minimum().max(own).max(1) as usize)
             .then(|| ClaimCommand::ExpireVersions(folder.host.clone(), folder.target.clone(), now))
     }
 
