@@ -45,6 +45,9 @@ use crate::{
     output::{table::printable, units::counted},
 };
 
+/// Part of the error for a placement rule with too few peers.
+const UNMET_RULE: &str = "cannot be met";
+
 /// Options that select the peers of a pin: factors, preferred peers and rules.
 type Placement = (i32, i32, Vec<PeerId>, Option<String>);
 
@@ -159,6 +162,17 @@ impl PinImport<'_> {
         }
     }
 
+    fn leave_unplaced(&mut self, pins: &[(ExportedPin, Presence)], cause: &CommandError) {
+        for (ExportedPin { pin, .. }, _) in pins {
+            let line = printable(&format!("left out: {} {}", pin.cid, pin.name));
+            self.uploader.bar.suspend(|| eprintln!("{line}"));
+        }
+        let count = pins.len() as u64;
+        let problem = format!("no peers suit {}: {cause}", counted(count, "pin"));
+        let next = "give enough peers the tags of this rule, and repeat the command before you save these folders again";
+        self.account.add_gap(count, problem, next);
+    }
+
     fn finish(self, export: &Export) {
         drop(self.uploader);
         if let pins @ 1.. = self.incomplete.len() as u64 {
@@ -205,7 +219,14 @@ impl PinImport<'_> {
             while !pins.is_empty() {
                 let mut batch = next_upload(&mut pins);
                 let before = self.uploader.bar.position();
-                self.upload(&placement, &mut batch).await?;
+                match self.upload(&placement, &mut batch).await {
+                    // A lost region must not keep back the content of the others.
+                    Err(error) if error.to_string().contains(UNMET_RULE) => {
+                        let lacking = batch.extract_if(.., |pin| pin.1 != Presence::Held);
+                        self.leave_unplaced(&Vec::from_iter(lacking), &error);
+                    }
+                    uploaded => uploaded?,
+                }
                 self.account.uploaded += self.uploader.bar.position() - before;
                 let (direct, others) = batch
                     .into_iter()
