@@ -76,10 +76,7 @@ fn folder_save_names_earlier_rules() {
         assert!(refused.contains("whose placement rules stay"), "{refused}");
         save(0, "--replication -1 --keep 1", "everywhere", "own");
         let confined = save(0, "--keep 1", "everywhere", "shared");
-        assert!(
-            confined.contains("whose placement rules decide"),
-            "{confined}"
-        );
+        assert!(confined.contains("whose placement decides"), "{confined}");
         assert!(confined.contains("has 2 versions"), "{confined}");
         let cid = first.split_whitespace().nth(2).unwrap();
         assert_eq!(peer.ctl(&["pin", "set", cid, "--on", ""]).0, 0);
@@ -88,6 +85,72 @@ fn folder_save_names_earlier_rules() {
         })
         .await;
         save(0, "--replication 2", "two", "shared");
+        // The new rule would apply to the earlier copies, too.
+        save(0, "--replication 3", "three", "thrice");
+        ctl(
+            peer,
+            0,
+            "tenant create acme --replication-min 2 --replication-max 2",
+        );
+        save(0, "--tenant acme", "paid", "of a tenant");
+        for (name, content) in [("three", "thrice"), ("other", "of a tenant")] {
+            let refused = save(2, "--on region=us --replication 1", name, content);
+            assert!(refused.contains("whose copies stay"), "{refused}");
+        }
+    });
+}
+
+#[test]
+fn tenant_learns_that_other_rules_leave_one_copy() {
+    run_test(async {
+        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        fs::write(dir.path().join("file"), "shared").unwrap();
+        ctl(
+            peer,
+            0,
+            &format!("folder save --on region=us --replication 1 {path} us"),
+        );
+        ctl(
+            peer,
+            0,
+            "tenant create acme --replication-min -1 --replication-max -1",
+        );
+        let saved = ctl(peer, 0, &format!("folder save --tenant acme {path} paid"));
+        assert!(
+            saved.contains("only one peer") && !saved.contains("region"),
+            "{saved}"
+        );
+    });
+}
+
+#[test]
+fn restore_leaves_out_only_the_pins_of_a_lost_region() {
+    run_test(async {
+        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
+        let (peer, data) = (&cluster.peers[0], dir.path().join("data"));
+        fs::create_dir(&data).unwrap();
+        let (path, copy) = (
+            data.display(),
+            dir.path().join("copy").display().to_string(),
+        );
+        for (name, flags) in [("us", "--on region=us "), ("plain", "")] {
+            fs::write(data.join("file"), name).unwrap();
+            ctl(
+                peer,
+                0,
+                &format!("folder save {flags}--replication 1 {path} {name}"),
+            );
+        }
+        ctl(peer, 0, &format!("backup --content {copy}"));
+        let heir = Cluster::start(Setup::with_peers(1)).await;
+        until_available(&heir).await;
+        let printed = ctl(&heir.peers[0], 4, &format!("restore {copy}"));
+        assert!(
+            printed.contains("no peers suit 1 pin") && printed.contains("region=us"),
+            "{printed}"
+        );
+        assert_eq!(ctl(&heir.peers[0], 0, "cat plain/file"), "plain");
     });
 }
 

@@ -105,9 +105,14 @@ impl fmt::Display for SingleCopy {
     }
 }
 
+/// Returns whether all members store a pin. A tenant sees its own factors, also if the rules of another owner confine them.
+fn is_everywhere(pin: &Pin) -> bool {
+    pin.spec.holders() == Holders::Everywhere && pin.allocations.is_empty()
+}
+
 /// Returns whether a member has to store a pin.
 pub(super) fn is_selected(pin: &Pin, peer: &PeerId) -> bool {
-    pin.spec.holders() == Holders::Everywhere || pin.allocations.contains(peer)
+    is_everywhere(pin) || pin.allocations.contains(peer)
 }
 
 /// Returns whether a peer has a copy that it will keep. A pin that returns keeps its number, so a peer that has not seen
@@ -389,9 +394,9 @@ impl<'a> CopyCheck<'a> {
     }
 
     async fn selected_peers(&self, pin: &Pin) -> Result<Vec<PeerId>, ClusterError> {
-        match pin.spec.holders() {
-            Holders::Everywhere => self.cluster.available_members().await,
-            _ => Ok(pin.allocations.clone()),
+        match is_everywhere(pin) {
+            true => self.cluster.available_members().await,
+            false => Ok(pin.allocations.clone()),
         }
     }
 

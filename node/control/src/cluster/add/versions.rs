@@ -92,16 +92,18 @@ impl VersionRequest {
                 .is_some_and(|claim| !self.is_met_by(&claim.spec))
             {
                 found.push(format!(
-                    "{version} has other copies, rules or metadata than requested, because a save replaces them only with changed files, and if nothing else changes the folder meanwhile; see `ipfs-cluster-ctl pin ls {root}`"
+                    "{version} has other copies, rules, limits or metadata than requested, because a save replaces them only with changed files, and if nothing else changes the folder meanwhile; see `ipfs-cluster-ctl pin ls {root}`"
                 ));
             }
             // A tenant learns nothing about other owners.
             if let Some((claim, pin)) = claim.zip(pin)
                 && claim.tenant().is_none()
-                && claim.spec.placement().rules != pin.spec.placement().rules
+                && let rules = claim.spec.placement().rules
+                && (rules != pin.spec.placement().rules
+                    || !rules.is_empty() && pin.spec.replication == Replication::Everywhere)
             {
                 found.push(format!(
-                    "{version} has the content of an earlier pin or version, whose placement rules decide where the copies are; see `ipfs-cluster-ctl pin explain {root}`, and change them with `pin set {root} --on RULES`"
+                    "{version} has the content of an earlier pin or version, whose placement decides where the copies are; see `ipfs-cluster-ctl pin explain {root}`; `pin set` changes it for all owners"
                 ));
             }
         }

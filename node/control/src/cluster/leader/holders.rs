@@ -11,10 +11,25 @@ use ipfs_cluster_protocol::{
     pin::{Holders, Pin, PinPhase, PinSpec, PinType},
     records::CommandError,
     rpc::{Claimant, Existing, Peers, PinIntent, WriteError},
-    state::query,
+    state::{StateRead, StoreError, query},
+    tree::is_tree,
 };
 
 use super::{Leader, decision::Known};
+
+/// Returns the claim that the version of an upload will have.
+fn next_version(state: &dyn StateRead, host: String, spec: PinSpec) -> Result<Claim, StoreError> {
+    let live = query::site(state, &host)?.map_or(0, |site| site.history.live);
+    Ok(
+        match query::claim(state, &spec.cid, &Owner::Version(host.clone(), live))? {
+            Some(mut unchanged) => {
+                unchanged.spec = unchanged.spec.raised_to(&spec);
+                unchanged
+            }
+            None => Claim::new(Owner::Version(host, u64::MAX), spec),
+        },
+    )
+}
 
 impl Leader {
     /// Returns the peers for the command that gives an owner `spec`. The state machine keeps the present ones.
@@ -30,22 +45,29 @@ impl Leader {
         let Err(WriteError::Invalid(cause)) = &selected else {
             return selected;
         };
-        let shared = self.shared_spec(current, owner, spec).await?;
-        let rules = shared.map(|it| it.placement().rules).unwrap_or_default();
-        if rules.is_empty() || rules == spec.placement().rules {
+        let Some(shared) = self.shared_spec(current, owner, spec).await? else {
+            return selected;
+        };
+        let (rules, own) = (shared.placement().rules, spec.placement().rules);
+        if rules.is_empty() || rules == own && shared.replication == spec.replication {
             return selected;
         }
+        let explain = format!("`ipfs-cluster-ctl pin explain {cid}`");
         Err(WriteError::Invalid(match intent.claimant {
             Claimant::Tenant(..) => Reason::new(
                 "not enough peers can store this content",
-                format!("ask the operator to run `ipfs-cluster-ctl pin explain {cid}`"),
+                format!("ask the operator to run {explain}"),
+            ),
+            _ if rules == own => Reason::new(
+                format!("the content has an earlier pin or version, whose copies stay: {cause}"),
+                format!("use rules that permit more peers, or see {explain}"),
             ),
             _ => Reason::new(
                 format!(
                     "the content has an earlier pin or version, whose placement rules stay: {cause}"
                 ),
                 format!(
-                    "change these rules with `ipfs-cluster-ctl pin set {cid} --on RULES`, or ask for fewer copies"
+                    "ask for fewer copies, or change the rules for all owners with `ipfs-cluster-ctl pin set {cid} --all-owners --on RULES`"
                 ),
             ),
         }))
@@ -221,8 +243,18 @@ impl Leader {
         owner: Owner,
         spec: &PinSpec,
     ) -> Result<Option<PinSpec>, WriteError> {
-        match current {
-            Some(pin) if pin.claims.is_some() || owner != Owner::Operator => {
+        match (current, &owner) {
+            // The rules of an upload can take effect as late as its version, for which no leader selects peers.
+            (Some(_), Owner::Deployment(host))
+                if !is_tree(host) && !spec.placement().rules.is_empty() =>
+            {
+                let (host, spec) = (host.clone(), spec.clone());
+                self.read_state(move |state| {
+                    query::planned_spec(state, &[next_version(state, host, spec)?])
+                })
+                .await
+            }
+            (Some(pin), _) if pin.claims.is_some() || owner != Owner::Operator => {
                 self.planned_spec(vec![Claim::new(owner, spec.clone())])
                     .await
             }
