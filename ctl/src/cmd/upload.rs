@@ -10,6 +10,7 @@ use ipfs_cluster_ctl::client::{
     Error,
     upload::{FileProblem, UploadEvent},
 };
+use ipfs_cluster_protocol::site::NOT_PINNED;
 
 use super::status::progress_bar;
 use crate::{exit::CommandError, output::table::printable};
@@ -67,7 +68,7 @@ impl UploadDisplay {
 /// Explains the refusal of a version whose upload has lost its pin.
 pub(super) fn with_unpin_hint(mut error: CommandError) -> CommandError {
     if let CommandError::Request(Error::Api { message, hint, .. }) = &mut error
-        && message.contains("the content is not pinned")
+        && message.contains(NOT_PINNED)
     {
         *hint =
             Some("the upload has ended, for example by an unpin; repeat the command".to_owned());

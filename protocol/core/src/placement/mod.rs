@@ -33,7 +33,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[doc(hidden)]
-pub use self::families::Families;
+pub use self::{families::Families, options::TOO_LARGE, rules::UNMET_RULE};
 pub use self::{
     obstacle::Obstacle,
     options::{MAX_SIZE_KEY, OptionError, PlacementOptions, RULES_KEY, rules_in},
@@ -80,12 +80,16 @@ impl<'a> PlacementRequest<'a> {
     }
 }
 
+/// Start of the text of [`PlacementError::NotEnoughPeers`], by which clients recognize it.
+#[doc(hidden)]
+pub const NOT_ENOUGH_PEERS: &str = "not enough peers";
+
 /// Reason why a pin has no placement.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
     /// Too few peers can store the pin.
     #[error(
-        "not enough peers to allocate CID. Needed at least: {needed}. Wanted at most: {wanted}. Available candidates: {available}. See logs for more info."
+        "{NOT_ENOUGH_PEERS} to allocate CID. Needed at least: {needed}. Wanted at most: {wanted}. Available candidates: {available}. See logs for more info."
     )]
     NotEnoughPeers {
         /// Number of copies missing for the lower replication factor.

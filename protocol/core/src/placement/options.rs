@@ -16,6 +16,8 @@ use crate::{
 pub const RULES_KEY: &str = "placement-on";
 /// Key of the size limit in the metadata of a pin.
 pub const MAX_SIZE_KEY: &str = "placement-max-size";
+/// Start of the text of [`OptionError::TooLarge`], by which clients recognize it.
+pub const TOO_LARGE: &str = "content is larger than max-size";
 
 /// Error for the rules or the size limit of a pin.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,7 +32,7 @@ pub enum OptionError {
     #[error("the rules need {0} copies, but the maximum is {1}; raise or omit replication-max")]
     TooManyCopies(i32, i32),
     /// The content exceeds this limit in bytes.
-    #[error("content is larger than max-size of {} bytes", format_count(*.0))]
+    #[error("{TOO_LARGE} of {} bytes", format_count(*.0))]
     TooLarge(u64),
 }
 

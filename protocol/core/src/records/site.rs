@@ -19,6 +19,9 @@ use crate::{
 
 /// Time in milliseconds for which pages that were open during a deployment get their files.
 pub const OPEN_PAGES_MS: u64 = 3600 * 1000;
+/// Part of the refusal of a target without a pin, by which clients recognize it.
+#[doc(hidden)]
+pub const NOT_PINNED: &str = "the content is not pinned";
 /// Maximum number of former versions whose pages get their files.
 const RECENT_VERSIONS_MAX: usize = 32;
 

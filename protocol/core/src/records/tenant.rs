@@ -198,13 +198,17 @@ impl Usage {
     }
 }
 
+/// Start of the text of [`Refusal::Quota`], by which clients recognize it.
+#[doc(hidden)]
+pub const QUOTA_EXCEEDED: &str = "quota exceeded: ";
+
 /// Reason why the cluster refuses a request of a tenant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Refusal {
     /// The size or the number of pins would exceed its quota.
-    #[error("quota exceeded: {0}; remove pins or ask the operator")]
+    #[error("{QUOTA_EXCEEDED}{0}; remove pins or ask the operator")]
     Quota(String),
     /// Too many pins wait for their content.
     #[error("too many pending pins: {0}; wait, or remove unavailable pins")]

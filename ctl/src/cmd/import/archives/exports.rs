@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
     export::ExportedPin,
     id::{Cid, PeerId},
     pin::PinType,
-    placement::RULES_KEY,
+    placement::{NOT_ENOUGH_PEERS, RULES_KEY, UNMET_RULE},
     records::share::Share,
     units::format_count,
 };
@@ -44,9 +44,6 @@ use crate::{
     exit::CommandError,
     output::{table::printable, units::counted},
 };
-
-/// Part of the error for a placement rule with too few peers.
-const UNMET_RULE: &str = "cannot be met";
 
 /// Options that select the peers of a pin: factors, preferred peers and rules.
 type Placement = (i32, i32, Vec<PeerId>, Option<String>);
@@ -169,7 +166,7 @@ impl PinImport<'_> {
         }
         let count = pins.len() as u64;
         let problem = format!("no peers suit {}: {cause}", counted(count, "pin"));
-        let next = "give enough peers the tags of this rule, and repeat the command before you save these folders again";
+        let next = "give enough peers the tags of this rule, and repeat the command";
         self.account.add_gap(count, problem, next);
     }
 
@@ -272,7 +269,7 @@ impl PinImport<'_> {
             .upload(&roots, options)
             .await
             .inspect_err(|error| {
-                if error.to_string().contains("not enough peers") {
+                if error.to_string().contains(NOT_ENOUGH_PEERS) {
                     let line = format!(
                         "pins have the factors {min} to {max}; if `ipfs-cluster-ctl overview` shows no broken peer, --replication replaces them. \
                          Earlier pins of the file stay, and a repetition continues with these"

@@ -11,25 +11,11 @@ use ipfs_cluster_protocol::{
     pin::{Holders, Pin, PinPhase, PinSpec, PinType},
     records::CommandError,
     rpc::{Claimant, Existing, Peers, PinIntent, WriteError},
-    state::{StateRead, StoreError, query},
+    state::query,
     tree::is_tree,
 };
 
 use super::{Leader, decision::Known};
-
-/// Returns the claim that the version of an upload will have.
-fn next_version(state: &dyn StateRead, host: String, spec: PinSpec) -> Result<Claim, StoreError> {
-    let live = query::site(state, &host)?.map_or(0, |site| site.history.live);
-    Ok(
-        match query::claim(state, &spec.cid, &Owner::Version(host.clone(), live))? {
-            Some(mut unchanged) => {
-                unchanged.spec = unchanged.spec.raised_to(&spec);
-                unchanged
-            }
-            None => Claim::new(Owner::Version(host, u64::MAX), spec),
-        },
-    )
-}
 
 impl Leader {
     /// Returns the peers for the command that gives an owner `spec`. The state machine keeps the present ones.
@@ -249,10 +235,8 @@ impl Leader {
                 if !is_tree(host) && !spec.placement().rules.is_empty() =>
             {
                 let (host, spec) = (host.clone(), spec.clone());
-                self.read_state(move |state| {
-                    query::planned_spec(state, &[next_version(state, host, spec)?])
-                })
-                .await
+                self.read_state(move |state| query::planned_version(state, &host, spec))
+                    .await
             }
             (Some(pin), _) if pin.claims.is_some() || owner != Owner::Operator => {
                 self.planned_spec(vec![Claim::new(owner, spec.clone())])

@@ -15,7 +15,7 @@ use ipfs_cluster_protocol::{
         hash::HashFunction,
         options::CidOptions,
     },
-    tenant::Refusal,
+    tenant::{QUOTA_EXCEEDED, Refusal},
     tree::TREE_NAME,
 };
 
@@ -53,7 +53,7 @@ pub(crate) fn explain_quota(error: ApiError) -> ApiError {
         return error;
     };
     let text = format!(
-        "quota exceeded: {usage}; each copy of a file counts, as do its pin, its older versions, and its old content during a \
+        "{QUOTA_EXCEEDED}{usage}; each copy of a file counts, as do its pin, its older versions, and its old content during a \
          write; try again if a peer has just failed, add with --pin=false, run `ipfs files rm`, or unpin versions from `ipfs-cluster-ctl folder history {TREE_NAME}`"
     );
     ApiError::new(status, text)

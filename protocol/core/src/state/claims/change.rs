@@ -14,7 +14,7 @@ use crate::{
         pin_commands::{CommandContext, count},
         query,
         rows::{self, LiveRow, PinRow},
-        tx::StoreError,
+        tx::{StateRead, StoreError},
     },
     tenant::Usage,
     time::Timestamp,
@@ -55,6 +55,17 @@ impl ClaimChange {
     }
 }
 
+/// Returns the claim that an owner has after it has also asked for `wanted`.
+pub(super) fn raised_claim(read: &dyn StateRead, wanted: Claim) -> Result<Claim, StoreError> {
+    Ok(match query::claim(read, &wanted.spec.cid, &wanted.owner)? {
+        Some(mut claim) => {
+            claim.spec = claim.spec.raised_to(&wanted.spec);
+            claim
+        }
+        None => wanted,
+    })
+}
+
 impl CommandContext<'_> {
     /// Returns the live pin of a CID.
     pub(crate) fn live_row(&self, cid: &Cid) -> Result<Option<(PinSeq, LiveRow)>, StoreError> {
@@ -66,21 +77,10 @@ impl CommandContext<'_> {
         query::claim(self.tx, cid, owner)
     }
 
-    /// Returns the claim that an owner has after it has also asked for `wanted`.
-    pub(super) fn raised_claim(&self, wanted: Claim) -> Result<Claim, StoreError> {
-        Ok(match self.claim(&wanted.spec.cid, &wanted.owner)? {
-            Some(mut claim) => {
-                claim.spec = claim.spec.raised_to(&wanted.spec);
-                claim
-            }
-            None => wanted,
-        })
-    }
-
-    /// Like [`Self::raised_claim`], and with the names of both.
+    /// Like [`raised_claim`], and with the names of both.
     pub(super) fn joined_claim(&self, wanted: Claim) -> Result<Claim, StoreError> {
         let former = wanted.spec.clone();
-        let mut claim = self.raised_claim(wanted)?;
+        let mut claim = raised_claim(self.tx, wanted)?;
         self.join_names(&mut claim.spec, &former);
         Ok(claim)
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    change::{ClaimChange, Placement},
+    change::{ClaimChange, Placement, raised_claim},
     store::{self, ClaimCounts, kind},
 };
 use crate::{
@@ -301,7 +301,7 @@ impl CommandContext<'_> {
             claims.push(match claim.owner {
                 _ if is_stand_in => claim,
                 Owner::Tenant(..) => self.joined_claim(claim)?,
-                _ => self.raised_claim(claim)?,
+                _ => raised_claim(self.tx, claim)?,
             });
         }
         if claims.is_empty() {
@@ -382,7 +382,9 @@ impl CommandContext<'_> {
         let update = successor
             .zip(needed)
             .map(|(to, spec)| Claim::new(Owner::Update(to), spec));
-        let update = update.map(|claim| self.raised_claim(claim)).transpose()?;
+        let update = update
+            .map(|claim| raised_claim(self.tx, claim))
+            .transpose()?;
         let owners: Vec<Owner> = ended.into_iter().map(|claim| claim.owner).collect();
         self.forget_versions(&owners)?;
         self.change_claims(cid, ClaimChange::new(owners, update))?;

@@ -17,7 +17,7 @@ mod previews;
 mod revisions;
 mod shards;
 mod shares;
-mod sites;
+pub(super) mod sites;
 pub(crate) mod store;
 mod tenant_pins;
 mod tenants;

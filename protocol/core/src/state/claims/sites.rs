@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    change::ClaimChange,
+    change::{ClaimChange, raised_claim},
     folders::{check_folder, take_metadata},
     revisions::Outcome,
     store,
@@ -20,13 +20,13 @@ use crate::{
         folder::{Folder, MESSAGE_BYTES_MAX, check_message, label, split_key},
         version::{Version, version_key},
     },
-    site::{History, Site, check_sizes, target_root},
+    site::{History, NOT_PINNED, Site, check_sizes, target_root},
     state::{
         apply::CommandError,
         pin_commands::CommandContext,
         query, rows,
         trash::{Unfinished, has_row},
-        tx::{StoreError, Table},
+        tx::{StateRead, StoreError, Table},
     },
 };
 
@@ -45,6 +45,45 @@ impl PinSpec {
             self.name.clear();
         }
     }
+}
+
+/// Returns the number of the live version if it has this target.
+fn unchanged_version(site: &Site, target: &str) -> Option<u64> {
+    Some(site.history.live).filter(|live| *live > 0 && site.target == target)
+}
+
+/// Returns the claim that a version has after it has taken over that of an upload.
+fn claim_after_upload(
+    read: &dyn StateRead,
+    upload: &Claim,
+    (host, number): (&str, u64),
+    tenant: Option<&str>,
+) -> Result<Claim, StoreError> {
+    let owner = Owner::Version(host.to_owned(), number);
+    let mut wanted = Claim::new(owner, upload.shared_spec()).paid_by(tenant);
+    if upload.tenant() != tenant {
+        wanted.spec = wanted.shared_spec();
+    }
+    wanted.spec.outlast_upload(host);
+    let mut claim = raised_claim(read, wanted)?;
+    if matches!(&upload.owner, Owner::Deployment(site) if split_key(site).is_some()) {
+        take_metadata(&mut claim.spec, &upload.spec);
+    }
+    Ok(claim)
+}
+
+/// Returns the options of a pin after an upload of the operator has become the next version of a website or a folder.
+pub fn planned_version(
+    read: &dyn StateRead,
+    host: &str,
+    upload: PinSpec,
+) -> Result<Option<PinSpec>, StoreError> {
+    let site = query::site(read, host)?.unwrap_or_default();
+    let number = unchanged_version(&site, &format!("/ipfs/{}", upload.cid));
+    let version = (host, number.unwrap_or(site.history.last + 1));
+    let upload = Claim::new(Owner::Deployment(host.to_owned()), upload);
+    let claim = claim_after_upload(read, &upload, version, site.tenant.as_deref())?;
+    query::planned_spec(read, &[claim])
 }
 
 impl CommandContext<'_> {
@@ -87,7 +126,7 @@ impl CommandContext<'_> {
     /// Fails if a target starts with a CID that has no recursive pin.
     pub(super) fn require_pin(&self, target: &str) -> Result<(), CommandError> {
         if self.unpinned_root(target)?.is_some() {
-            let text = format!("cannot serve {target}: the content is not pinned");
+            let text = format!("cannot serve {target}: {NOT_PINNED}");
             return Err(Rejection::RecordConflict(text).into());
         }
         Ok(())
@@ -215,8 +254,7 @@ impl CommandContext<'_> {
         let saved = deployment
             .number
             .filter(|n| (1..=RESTORED_NUMBER_MAX).contains(n));
-        let live = (site.target == deployment.target).then_some(site.history.live);
-        if let Some(number) = live.filter(|live| *live > 0).or(saved) {
+        if let Some(number) = unchanged_version(site, &deployment.target).or(saved) {
             let version = query::version(self.tx, &site.host, number)?;
             if version
                 .as_ref()
@@ -281,17 +319,7 @@ impl CommandContext<'_> {
             }
             return self.change_claims(&cid, change);
         };
-        let mut spec = upload.shared_spec();
-        if upload.tenant() != tenant {
-            spec = Claim::new(owner.clone(), spec)
-                .paid_by(tenant)
-                .shared_spec();
-        }
-        spec.outlast_upload(&version.host);
-        let mut claim = self.raised_claim(Claim::new(owner, spec).paid_by(tenant))?;
-        if split_key(site).is_some() {
-            take_metadata(&mut claim.spec, &upload.spec);
-        }
+        let claim = claim_after_upload(self.tx, &upload, (&version.host, version.number), tenant)?;
         let new_payer = tenant.filter(|_| upload.tenant() != tenant);
         self.change_claims(&cid, ClaimChange::new([upload.owner], [claim]))?;
         match new_payer.zip(query::share(self.tx, "", &cid)?) {

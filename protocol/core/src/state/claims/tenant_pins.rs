@@ -3,7 +3,7 @@
 //! **Invariant:** a claim of [`Owner::TenantUpdate`] exists only while its tenant has a request for the new
 //! CID. So a tenant can free all that it pays for.
 
-use super::change::ClaimChange;
+use super::change::{ClaimChange, raised_claim};
 use crate::{
     claim::{Claim, Owner, TEMPORARY_CLAIM_MS},
     command::{IfRev, Rejection},
@@ -302,7 +302,7 @@ impl CommandContext<'_> {
             .reduce(|all, spec| all.raised_to(&spec));
         let kept = successor
             .zip(needed)
-            .map(|(to, spec)| self.raised_claim(update(to, spec)));
+            .map(|(to, spec)| raised_claim(self.tx, update(to, spec)));
         let ended = requests.into_iter().map(|claim| claim.owner);
         self.change_claims(cid, ClaimChange::new(ended, kept.transpose()?))?;
         if !query::tenants::requests_for(self.tx, tenant, PinRequestKey::Cid(*cid))?.is_empty() {
@@ -316,7 +316,7 @@ impl CommandContext<'_> {
             let older_cid = older.spec.cid;
             let kept = successor
                 .filter(|to| *to != older_cid)
-                .map(|to| self.raised_claim(update(to, older.spec)));
+                .map(|to| raised_claim(self.tx, update(to, older.spec)));
             self.change_claims(
                 &older_cid,
                 ClaimChange::new([older.owner], kept.transpose()?),

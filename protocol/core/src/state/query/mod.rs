@@ -21,7 +21,7 @@ mod trees;
 pub(crate) mod unpins;
 
 #[doc(hidden)]
-pub use super::claims::links::pin_of_link;
+pub use super::claims::{links::pin_of_link, sites::planned_version};
 pub(crate) use catalogs::catalog_of;
 pub use catalogs::{catalog_entry, catalog_page, next_catalog_page};
 #[doc(hidden)]
