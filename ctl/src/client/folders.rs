@@ -70,7 +70,7 @@ impl Client {
     }
 
     /// Lets the options of the next version follow the present revision of a folder, and returns that folder.
-    /// Call it before you list the files. Otherwise, [`Self::upload`] does.
+    /// Call it before you list the files. Otherwise, the version follows the revision at the start of [`Self::upload`].
     pub async fn begin_version(
         &self,
         name: &str,

@@ -46,6 +46,9 @@ pub struct UploadLease {
     pub is_new: bool,
     /// Whether this is an unfinished upload, whose blocks already count for the quota.
     pub is_resumed: bool,
+    /// Revision that the version of a folder follows. A retry with the same list of files names it in `follows`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follows: Option<u64>,
 }
 
 /// End of an upload.

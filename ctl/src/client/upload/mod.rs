@@ -30,6 +30,7 @@ use ipfs_cluster_protocol::{
     },
     content::options::ChunkerSpec,
     id::Cid,
+    placement::TOO_LARGE,
 };
 use sha2::{Digest, Sha256};
 use tokio::{sync::mpsc, time::sleep};
@@ -311,6 +312,15 @@ impl UploadJob {
     }
 }
 
+impl UploadGoal {
+    /// A retry sends the same list of files, so it follows the same revision.
+    fn keep_revision(&mut self, lease: &UploadLease) {
+        if let Self::Folder(_, options) = self {
+            options.follows = options.follows.or(lease.follows);
+        }
+    }
+}
+
 fn top_name(exact: &ExactEntry) -> &[u8] {
     exact
         .path
@@ -342,12 +352,6 @@ impl Client {
     ) -> BoxFuture<'a, Result<UploadReport, Error>> {
         Box::pin(async move {
             let events = Events::new(on_event);
-            // A retry sends the same list of files. After an error, the peer takes the revision, or names the cause.
-            if let UploadGoal::Folder(name, options) = &mut job.goal
-                && options.follows.is_none()
-            {
-                let _ = self.begin_version(name, options).await;
-            }
             if job.suits_steps()
                 && let Some(report) = self.upload_in_steps(&mut job, &events).await?
             {
@@ -389,13 +393,12 @@ impl Client {
         job: &mut UploadJob,
         events: &Events<'_>,
     ) -> Result<Option<UploadReport>, Error> {
-        let path = format!("/uploads?{}", job.query());
         let (mut key, is_folder) = (job.key(), job.is_folder());
         let mut attempts = Attempts::new(job.bytes());
         let (mut known, mut open, mut resume) = (Some(&job.cache), None, true);
         let (mut read_bytes, sent_bytes) = (0, &AtomicU64::new(0));
         loop {
-            let passes = attempts.begin();
+            let (passes, path) = (attempts.begin(), format!("/uploads?{}", job.query()));
             let mut import = Import::new(&job.params, events)?;
             import.known = known.filter(|_| is_folder);
             import.found = is_folder.then(FileCache::default);
@@ -417,6 +420,7 @@ impl Client {
                 }
                 lease => lease?,
             };
+            job.goal.keep_revision(&lease);
             import
                 .known
                 .take_if(|known| lease.base.is_none_or(|base| base.to_bytes() != known.root));
@@ -438,7 +442,7 @@ impl Client {
                 _ if error.to_string().contains(TOO_MANY_BLOCKS) => {
                     return events.retry(&error).map(|()| None);
                 }
-                _ if !may_repeat => return Err(error),
+                _ if !may_repeat || is_too_large(&error, &lease) => return Err(error),
                 412 => {
                     lease.is_new = false;
                     (known, open) = (None, Some(lease));
@@ -458,6 +462,11 @@ impl Client {
             events.retry(&error)?;
         }
     }
+}
+
+/// The outdated blocks of an earlier run count for the limit, too.
+fn is_too_large(error: &Error, lease: &UploadLease) -> bool {
+    !lease.is_resumed && error.to_string().contains(TOO_LARGE)
 }
 
 async fn run_pass(

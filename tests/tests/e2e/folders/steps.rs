@@ -282,6 +282,41 @@ fn resumed_upload_without_follows_is_overtaken() {
 }
 
 #[test]
+fn retry_of_the_library_follows_the_revision_of_its_first_pass() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let data = peer.dir.join("data").display().to_string();
+        let save = || {
+            assert_eq!(
+                peer.ctl(&["folder", "save", "--keep=1", &data, "photos"]).0,
+                0
+            )
+        };
+        write(peer, "data/file", "first");
+        save();
+        write(peer, "outdated", "outdated");
+        let goal = UploadGoal::Folder("photos".into(), VersionOptions::default());
+        let job = UploadJob::new(vec![entry(peer, "outdated")], AddParams::default(), goal);
+        let mut passes = 0;
+        let mut overtake = |event| {
+            passes += u32::from(matches!(event, UploadEvent::Pinning { .. }));
+            // This run also takes the lease.
+            if passes == 1 && matches!(event, UploadEvent::Pinning { .. }) {
+                write(peer, "data/file", "current");
+                save();
+            }
+            Ok(())
+        };
+        client(peer).upload(job, &mut overtake).await.unwrap();
+        assert_eq!(passes, 2);
+        let folder = crate::get(peer, "/folders/photos").await;
+        assert_eq!(folder["newest"]["incomplete"], true, "{folder}");
+        assert_eq!(peer.ctl(&["cat", "photos@2/file"]).1, "current");
+    });
+}
+
+#[test]
 fn upload_is_not_resumed_with_outdated_options() {
     run_test(async {
         let (cluster, user) = start_with_login(Setup::with_peers(1)).await;

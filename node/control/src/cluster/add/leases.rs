@@ -179,8 +179,11 @@ impl Cluster {
         let Some((id, upload)) = self.0.leases.take_over(&self.0.local_peer, is_same) else {
             return Ok(None);
         };
+        let version = self.start_version(purpose, params).await?;
         let base = self.find_base(purpose.host(), &params.options.name).await?;
-        let info = upload.resume(self, purpose, params, base.as_deref()).await;
+        let info = upload
+            .resume(self, purpose, params, (version, base.as_deref()))
+            .await;
         if info.is_none() {
             self.0.leases.by_id.lock().remove(&id);
         }

@@ -76,14 +76,21 @@ struct Open {
 }
 
 impl Open {
+    fn trusted_base(&self) -> Option<&Base> {
+        self.upload.base.as_deref().filter(|base| base.is_trusted)
+    }
+
     fn describe(&self, is_new: bool) -> UploadLease {
-        let base = self.upload.base.as_ref().filter(|base| base.is_trusted);
+        let allocations = self.upload.allocations();
+        // Other rules can select only peers without the base.
+        let is_near = |base: &Base| allocations.iter().any(|peer| base.pin.is_held_by(peer));
         UploadLease {
             id: String::new(),
-            allocations: self.upload.allocations(),
-            base: base.map(|base| base.pin.spec.cid),
+            base: (self.trusted_base().filter(|base| is_near(base))).map(|base| base.pin.spec.cid),
+            allocations,
             is_new,
             is_resumed: false,
+            follows: self.upload.start.follows,
         }
     }
 
@@ -97,7 +104,7 @@ impl Open {
 
     /// Lets the peers check the DAG. Returns why the client has to offer more blocks.
     async fn check(&mut self, end: UploadEnd) -> Result<Option<String>, ClusterError> {
-        if end.uses_base && self.describe(false).base.is_none() {
+        if end.uses_base && self.trusted_base().is_none() {
             return Ok(Some("the upload has no previous version".to_owned()));
         }
         let replies = self
@@ -187,7 +194,7 @@ impl SteppedUpload {
         cluster: &Cluster,
         purpose: &Purpose,
         params: &AddParams,
-        base: Option<&Base>,
+        (version, base): (VersionStart, Option<&Base>),
     ) -> Option<UploadLease> {
         let mut open = self.open.lock().await;
         let open = open.as_mut()?;
@@ -207,6 +214,7 @@ impl SteppedUpload {
             upload.purpose,
             upload.params.options.expire_at,
         ) = (cluster.clone(), purpose.clone(), expire_at);
+        upload.start = version;
         Some(UploadLease {
             is_resumed: true,
             ..open.describe(false)

@@ -54,11 +54,23 @@ impl Purpose {
 /// Facts from the start of an upload to a folder.
 #[derive(Debug, Default)]
 pub(super) struct VersionStart {
-    revision: u64,
+    /// Revision that the client has named, or else the present one.
+    pub(super) follows: Option<u64>,
     /// Whether the client has chosen the copies. Otherwise, the upload inherits them.
     names_copies: bool,
     /// Keys of the metadata that the client has chosen.
     named_keys: Vec<String>,
+}
+
+/// Returns the revision of a folder, and whether its newest version lacks its claim.
+fn newest_version(state: &dyn StateRead, key: String) -> Result<(u64, bool), StoreError> {
+    let Some(folder) = query::site(state, &key)? else {
+        return Ok((0, false));
+    };
+    let owner = Owner::Version(key, folder.history.live);
+    let claim = target_root(&folder.target).map(|root| query::claim(state, &root, &owner));
+    let lacks_claim = claim.transpose()?.flatten().is_none();
+    Ok((folder.history.revision(), lacks_claim))
 }
 
 /// Upload that asks to become the next version of a folder.
@@ -189,21 +201,34 @@ impl Cluster {
         purpose: &Purpose,
         params: &AddParams,
     ) -> Result<VersionStart, ClusterError> {
-        let Purpose::Folder(key, _) = purpose else {
+        let Purpose::Folder(key, version) = purpose else {
             return Ok(VersionStart::default());
         };
-        let key = key.clone();
-        let folder = self
-            .read_state(move |state| query::site(state, &key))
+        let read = key.clone();
+        let (revision, lacks_claim) = self
+            .read_state(move |state| newest_version(state, read))
             .await?;
         let options = &params.options;
         let factors = (
             options.replication_factor_min,
             options.replication_factor_max,
         );
+        let names_copies = factors != (0, 0) && !self.is_limited();
+        // The defaults could mean fewer copies, or copies where the rules permit none.
+        if lacks_claim
+            && !(names_copies || options.metadata.contains_key(RULES_KEY) || self.is_limited())
+        {
+            return Err(ClusterError::Invalid(Reason::new(
+                format!(
+                    "the newest version of {} has no pin, so its copies and rules are unknown",
+                    label(key)
+                ),
+                "if a restore has left it out, repeat that; otherwise, save once with --replication or --on",
+            )));
+        }
         Ok(VersionStart {
-            revision: folder.map_or(0, |folder| folder.history.revision()),
-            names_copies: factors != (0, 0) && !self.is_limited(),
+            follows: version.follows.or(Some(revision)),
+            names_copies,
             named_keys: options.metadata.keys().cloned().collect(),
         })
     }
@@ -213,10 +238,7 @@ impl Cluster {
         &self,
         mut request: VersionRequest,
     ) -> Result<(Commit, Option<String>), ClusterError> {
-        request
-            .options
-            .follows
-            .get_or_insert(request.start.revision);
+        request.options.follows = request.start.follows;
         let key = request.key.clone();
         let mut version = Deployment::new(key.clone(), format!("/ipfs/{}", request.spec.cid));
         self.2
