@@ -458,6 +458,8 @@ pub enum ProblemCode {
     PinsBelowMinimum,
     /// The Kubo node of a peer does not hash the blocks that `ipfs cat` and other commands read.
     ReadsUnhashed,
+    /// A peer gets no new copies, because it lacks a metric of `allocate_by`, such as a tag.
+    MetricMissing,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -465,7 +467,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 44] = [
+    pub const ALL: [Self; 45] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -510,6 +512,7 @@ impl ProblemCode {
         Self::NotReplicated,
         Self::PinsBelowMinimum,
         Self::ReadsUnhashed,
+        Self::MetricMissing,
     ];
 
     /// Returns the name in the API.
@@ -558,6 +561,7 @@ impl ProblemCode {
             Self::Notifications => "notifications",
             Self::PinsBelowMinimum => "pins_below_minimum",
             Self::ReadsUnhashed => "reads_unhashed",
+            Self::MetricMissing => "metric_missing",
             Self::StatusUnknown => "status_unknown",
             Self::VerificationOverdue => "verification_overdue",
             Self::Unknown => "unknown",

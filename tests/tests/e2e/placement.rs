@@ -145,12 +145,108 @@ fn restore_leaves_out_only_the_pins_of_a_lost_region() {
         ctl(peer, 0, &format!("backup --content {copy}"));
         let heir = Cluster::start(Setup::with_peers(1)).await;
         until_available(&heir).await;
+        let planned = ctl(&heir.peers[0], 4, &format!("restore --dry-run {copy}"));
+        assert!(planned.contains("region=us cannot be met"), "{planned}");
         let printed = ctl(&heir.peers[0], 4, &format!("restore {copy}"));
         assert!(
             printed.contains("no peers suit 1 pin") && printed.contains("region=us"),
             "{printed}"
         );
         assert_eq!(ctl(&heir.peers[0], 0, "cat plain/file"), "plain");
+        let refused = ctl(&heir.peers[0], 2, &format!("folder save {path} us"));
+        assert!(
+            refused.contains("copies and rules are unknown"),
+            "{refused}"
+        );
+        for flags in ["--replication 1 ", ""] {
+            ctl(&heir.peers[0], 0, &format!("folder save {flags}{path} us"));
+        }
+    });
+}
+
+#[test]
+fn dry_run_fails_where_the_pin_would() {
+    run_test(async {
+        let cluster = two_regions().await;
+        let pinned = add(&cluster.peers[0], "replication=1", b"content").await;
+        for (peer, cid) in cluster
+            .peers
+            .iter()
+            .zip([pinned, random_cid(), random_cid()])
+        {
+            for (flags, code, text) in [
+                ("--on region=us:2", 2, "cannot be met"),
+                ("--replication 4", 2, "not enough peers"),
+                ("--on region=eu:2", 0, "1 would be"),
+            ] {
+                let planned = ctl(peer, code, &format!("pin add --dry-run {flags} {cid}"));
+                assert!(planned.contains(text), "{flags}: {planned}");
+            }
+        }
+        let listed = ctl(&cluster.peers[0], 0, "pin ls");
+        assert!(
+            listed.lines().count() == 1 && !listed.contains("region"),
+            "{listed}"
+        );
+    });
+}
+
+#[test]
+fn folder_changes_its_region_in_one_pass() {
+    run_test(async {
+        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        fs::write(dir.path().join("old"), random_bytes(100_000)).unwrap();
+        wait_until("a run without reads", LIMIT, || async {
+            let saved = ctl(peer, 0, &format!("folder save --on region=us {path} f"));
+            saved.contains("read 0 B").then_some(()).ok_or(saved)
+        })
+        .await;
+        fs::write(dir.path().join("new"), "new").unwrap();
+        let moved = ctl(peer, 0, &format!("folder save --on region=eu {path} f"));
+        assert!(!moved.contains("trying again"), "{moved}");
+        until_on(&cluster, moved.split_whitespace().nth(2).unwrap(), &[1, 2]).await;
+    });
+}
+
+#[test]
+fn rules_of_the_next_owner_release_no_copy_below_the_minimum() {
+    run_test(async {
+        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        fs::write(dir.path().join("file"), "shared").unwrap();
+        let save = |flags: &str, name| ctl(peer, 0, &format!("folder save {flags} {path} {name}"));
+        let first = save("--replication 3", "first");
+        let cid = first.split_whitespace().nth(2).unwrap();
+        save("--on region=us --replication 1", "second");
+        save("--replication 3", "third");
+        ctl(peer, 0, "folder rm first");
+        until(peer, "/overview", |overview| {
+            overview["problems"].to_string().contains("no_target")
+        })
+        .await;
+        until_on(&cluster, cid, &[0, 1, 2]).await;
+        assert_eq!(
+            get(peer, &format!("/allocations/{cid}")).await["replication_factor_min"],
+            3
+        );
+    });
+}
+
+#[test]
+fn overview_names_a_missing_tag() {
+    run_test(async {
+        let setup = Setup::with_peers(1).with_env("CLUSTER_TAGS_TAGS", "region:eu");
+        let cluster = Cluster::start(setup).await;
+        let overview = until(&cluster.peers[0], "/overview", |overview| {
+            overview["problems"][0]["code"] == "metric_missing"
+        })
+        .await;
+        let hint = overview["problems"][0]["hint"].as_str().unwrap();
+        assert!(
+            hint.starts_with("add group to informer.tags.tags"),
+            "{hint}"
+        );
     });
 }
 
@@ -279,6 +375,13 @@ fn content_above_max_size_is_not_pinned() {
         assert!(
             text.contains("larger than max-size of 1,000 bytes"),
             "{text}"
+        );
+        let file = peer.dir.join("large");
+        fs::write(&file, random_bytes(2_000_000)).unwrap();
+        let refused = ctl(peer, 2, &format!("add --max-size 1MB {}", file.display()));
+        assert!(
+            refused.contains("max-size") && !refused.contains("trying again"),
+            "{refused}"
         );
 
         let cid = http::ipfs_add(peer.ipfs_rpc_port(), "pin=false", &random_bytes(600_000)).await;

@@ -284,7 +284,8 @@ impl CommandContext {
         let mut again = Account::default();
         let list = async |intake: &mut Intake<'_>| self.list_services(services, intake).await;
         let listed = self.import_entries(&job, &mut again, list).await;
-        let problem = match (listed, again.sent.applied.saturating_sub(again.sent.raised)) {
+        let new = again.sent.applied.saturating_sub(again.sent.raised) + again.failures;
+        let problem = match (listed, new) {
             (Ok(true), 0) => return account.gaps.append(&mut again.gaps),
             (Ok(true), new) => format!(
                 "the source has gained {} during the import",

@@ -23,7 +23,7 @@ use crate::{run_test, single_peer};
 
 /// Pages that help with problems, and the codes of these problems.
 #[rustfmt::skip]
-const PROBLEM_PAGES: [(&str, &str); 24] = [
+const PROBLEM_PAGES: [(&str, &str); 25] = [
     ("[lost quorum](../emergencies/no-quorum.md)", "quorum_lost"),
     ("[peer down](../emergencies/peer-down.md)", "peer_down pins_unavailable task_stalled"),
     ("[full disk](../emergencies/disk-full.md)", "disk_full no_target"),
@@ -48,6 +48,7 @@ const PROBLEM_PAGES: [(&str, &str); 24] = [
     ("[folders](folders.md#choose-the-retention)", "folder_incomplete"),
     ("[mutable files](files.md#move-the-files-of-kubo-into-the-cluster)", "not_replicated"),
     ("[reads through Kubo](verification.md#let-kubo-hash-its-reads)", "reads_unhashed"),
+    ("[tags](placement.md#tag-the-peers)", "metric_missing"),
 ];
 
 fn check_page(name: &str, text: &str) {

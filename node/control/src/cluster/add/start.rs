@@ -10,7 +10,6 @@ use ipfs_cluster_protocol::{
 };
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
 
 use super::{
     ReplicatedUpload, UploadSession, base::Nearby, links::Grant, named::Opening,
@@ -18,7 +17,6 @@ use super::{
 };
 use crate::cluster::{
     Cluster, ClusterError,
-    health::overview::METRICS_TIMEOUT,
     pins::{Commit, rules::UploadSize},
 };
 
@@ -301,14 +299,8 @@ impl Cluster {
         preferred: &[PeerId],
         bytes: u64,
     ) -> Result<Vec<PeerId>, ClusterError> {
-        let deadline = Instant::now() + METRICS_TIMEOUT;
-        loop {
-            let is_last = self.has_metrics() || Instant::now() >= deadline;
-            match self.0.leader.select_peers(spec, preferred, bytes).await {
-                Err(_) if !is_last => sleep(METRICS_TIMEOUT / 50).await,
-                selected => return Ok(selected?),
-            }
-        }
+        let select = || self.0.leader.select_peers(spec, preferred, bytes);
+        Ok(self.with_first_metrics(select).await?)
     }
 
     /// Returns the members with a recent ping and a working store. If no store works, returns the others

@@ -182,6 +182,9 @@ fn replication_hint(
         ReplicationError::MinAboveMax | ReplicationError::MixedEverywhere
     );
     match requested {
+        (min, max) if min.min(max) < -1 => {
+            Some("ask for 1 or more copies, or for -1 to store one on each peer".to_owned())
+        }
         (min, 0) if is_conflict && min != 0 => Some(format!(
             "add `--replication-max {min}`: the configured maximum is {}",
             describe(configured.1)
@@ -239,5 +242,6 @@ mod tests {
         let expected = "add `--replication-min 2`: the configured minimum is 3";
         assert_eq!(hint((0, 2), (3, 5)).as_deref(), Some(expected));
         assert_eq!(hint((3, 2), (-1, -1)), None);
+        assert!(hint((-2, -2), (2, 3)).is_some_and(|hint| hint.starts_with("ask for 1 or more")));
     }
 }

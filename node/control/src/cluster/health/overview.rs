@@ -65,7 +65,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// Time without a confirmed leader after which the quorum is lost. An election takes less time.
 const QUORUM_LOST_AFTER: Duration = Duration::from_secs(5);
 /// Time that the members have for their first ping after the start of this peer.
-pub(in crate::cluster) const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of failing or lost pins whose errors a problem considers.
 pub(super) const FAILING_PINS_EXAMINED: usize = 64;
 /// Number of lost pins that their problem names.
@@ -290,6 +290,22 @@ impl Cluster {
             known.fetch_or(has_all, Ordering::Relaxed);
         }
         known.load(Ordering::Relaxed)
+    }
+
+    /// Repeats a failed selection of peers while the first metrics are missing.
+    pub(in crate::cluster) async fn with_first_metrics<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        select: impl Fn() -> F,
+    ) -> Result<T, E> {
+        let deadline = Instant::now() + METRICS_TIMEOUT;
+        loop {
+            let is_last = self.has_metrics() || Instant::now() >= deadline;
+            match select().await {
+                Err(_) if !is_last => {}
+                selected => return selected,
+            }
+            sleep(METRICS_TIMEOUT / 50).await;
+        }
     }
 
     /// Returns the latest problems, and whether a leader with a quorum was available.

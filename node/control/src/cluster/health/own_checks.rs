@@ -11,12 +11,14 @@ use ipfs_cluster_protocol::{
     id::PinSeq,
     mutation::{Mutation, is_injected},
     pin::{Pin, PinPhase},
+    placement::TAG_PREFIX,
     state::query,
     status::PhaseSet,
     units::format_span,
 };
 use tokio::time::{Instant, sleep, timeout};
 
+use super::overview::METRICS_TIMEOUT;
 use crate::{causes::check_disks, cluster::Cluster, config::Config, monitor::OwnProblem};
 
 /// Minimum time without a response after which a store hangs.
@@ -27,8 +29,8 @@ const QUEUE_STALLED_AFTER: Duration = Duration::from_secs(180);
 const DHT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time without progress after which a loading store counts as broken.
 const LOADING_STALLED_AFTER: Duration = Duration::from_secs(1800);
-/// Interval between two reports about the start of the store.
-const LOADING_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between two reports about the start of the store or the metrics.
+const START_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time until a peer tells the others of damage.
 const DAMAGE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between two checks of the progress.
@@ -67,6 +69,7 @@ impl Cluster {
                 self.check_reads(interval),
                 self.check_writes(interval),
                 self.check_progress(),
+                self.check_metrics(),
                 self.check_shards(),
                 Box::pin(self.check_unreplicated()),
                 self.check_unhashed(),
@@ -98,7 +101,7 @@ impl Cluster {
                     message.map(|message| OwnProblem::new(severity, message, step)),
                 );
             }
-            sleep(LOADING_INTERVAL).await;
+            sleep(START_INTERVAL).await;
         }
     }
 
@@ -225,6 +228,39 @@ impl Cluster {
                 Err(_) => {}
             }
             sleep(interval).await;
+        }
+    }
+
+    /// Reports a metric of `allocate_by` that this peer has not had since its start.
+    async fn check_metrics(&self) {
+        let (name, peer, monitor) = (
+            &self.0.settings.peer_name,
+            &self.0.local_peer,
+            &self.0.monitor,
+        );
+        let (mut missing, mut since) = (self.0.settings.allocate_by.clone(), Instant::now());
+        while !missing.is_empty() {
+            sleep(START_INTERVAL).await;
+            missing.retain(|metric| monitor.current_metric(metric, peer).is_none());
+            // The store has its own problem.
+            if monitor.store_fault(peer).is_some() || self.0.ipfs.loading().is_some() {
+                since = Instant::now();
+            }
+            let first = missing
+                .first()
+                .filter(|_| since.elapsed() >= METRICS_TIMEOUT);
+            let problem = first.map(|metric| {
+                let step = match metric.strip_prefix(TAG_PREFIX) {
+                    Some(tag) => format!("add {tag} to informer.tags.tags of {name}"),
+                    None => format!("check the section informer and the IPFS node of {name}"),
+                };
+                OwnProblem::new(
+                    Severity::Warning,
+                    format!("{name} lacks the metric {metric}, so the cluster selects it for no new copy"),
+                    format!("{step}, or remove {metric} from allocator.balanced.allocate_by of all peers; then restart them"),
+                )
+            });
+            monitor.report_problem(ProblemCode::MetricMissing, problem);
         }
     }
 

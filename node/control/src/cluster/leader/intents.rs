@@ -24,22 +24,25 @@ pub(super) fn unknown_request() -> WriteError {
     WriteError::invalid("unknown request; upgrade the leader")
 }
 
+/// Returns the feature level that the write of a pin needs.
+pub(super) fn intent_level(request: &WriteRequest) -> u32 {
+    match request {
+        // A raised pin is an ordinary pin, which older members can apply.
+        WriteRequest::Claim(request) if matches!(**request, ClaimRequest::Raise(_)) => 0,
+        WriteRequest::Pin { .. }
+        | WriteRequest::PinIfAbsent { .. }
+        | WriteRequest::Update { .. } => 0,
+        WriteRequest::RestorePin { pin, .. } if pin.spec.has_long_name() => LEVEL_LONG_NAMES,
+        request => request.feature_level(),
+    }
+}
+
 impl Leader {
     pub(super) async fn intent(
         &self,
         request: WriteRequest,
         deadline: Instant,
     ) -> Result<PinIntent, WriteError> {
-        let level = match &request {
-            // A raised pin is an ordinary pin, which older members can apply.
-            WriteRequest::Claim(request) if matches!(**request, ClaimRequest::Raise(_)) => 0,
-            WriteRequest::Pin { .. }
-            | WriteRequest::PinIfAbsent { .. }
-            | WriteRequest::Update { .. } => 0,
-            WriteRequest::RestorePin { pin, .. } if pin.spec.has_long_name() => LEVEL_LONG_NAMES,
-            request => request.feature_level(),
-        };
-        self.ensure_feature_level(level, deadline).await?;
         let own = |spec, existing| PinIntent::new(Claimant::Operator, spec, existing);
         Ok(match request {
             WriteRequest::Pin { spec, holders } => own(*spec, Existing::Replace).stored_on(holders),

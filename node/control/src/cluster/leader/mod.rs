@@ -46,6 +46,7 @@ use ipfs_cluster_runtime::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use self::intents::intent_level;
 use super::ClusterSettings;
 use crate::{
     monitor::{CLOCK_OFFSET_MAX_MS, Monitor},
@@ -60,7 +61,14 @@ const NOTHING_TO_WRITE: Written = Written {
 
 /// Decides writes and proposes commands. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Leader(Arc<Inner>);
+pub struct Leader(Arc<Inner>, Effect);
+
+/// Effect of the selections of a [`Leader`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    ReservesSpace,
+    None,
+}
 
 #[derive(Debug)]
 struct Inner {
@@ -98,24 +106,27 @@ impl Leader {
         net: Net,
         tables: StatusTables,
     ) -> Self {
-        Self(Arc::new(Inner {
-            consensus,
-            monitor,
-            ipfs,
-            settings,
-            net,
-            tables,
-            reservations: placement::Reservations::default(),
-            candidate_cache: Mutex::default(),
-            placement_time: StageTimer::default(),
-            feature_level: AtomicU32::new(0),
-            level_change: tokio::sync::Mutex::default(),
-            removal: tokio::sync::RwLock::default(),
-            removed_at: Mutex::default(),
-            token_creation: tokio::sync::RwLock::default(),
-            client_load: ClientLoad::default(),
-            cluster: OnceLock::new(),
-        }))
+        Self(
+            Arc::new(Inner {
+                consensus,
+                monitor,
+                ipfs,
+                settings,
+                net,
+                tables,
+                reservations: placement::Reservations::default(),
+                candidate_cache: Mutex::default(),
+                placement_time: StageTimer::default(),
+                feature_level: AtomicU32::new(0),
+                level_change: tokio::sync::Mutex::default(),
+                removal: tokio::sync::RwLock::default(),
+                removed_at: Mutex::default(),
+                token_creation: tokio::sync::RwLock::default(),
+                client_load: ClientLoad::default(),
+                cluster: OnceLock::new(),
+            }),
+            Effect::ReservesSpace,
+        )
     }
 
     /// Lets the leader query the members. Only the first call has an effect.
@@ -168,6 +179,8 @@ impl Leader {
                 .await?;
         }
         let pin = async |request| {
+            self.ensure_feature_level(intent_level(&request), deadline)
+                .await?;
             let intent = Box::pin(self.intent(request, deadline)).await?;
             Box::pin(self.write_pin(session.clone(), intent, deadline)).await
         };

@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
     pin::{Pin, PinMode, PinSpec, PinType, Replication},
     request::PinRequestId,
-    rpc::{Claimant, Existing, Peers, PinIntent, WriteError, Written},
+    rpc::{Claimant, Existing, Peers, PinIntent, WriteError, WriteRequest, Written},
     state::{StateHeader, StateRead, StoreError, query},
     tenant::TenantAction,
     time::Timestamp,
@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
 use tokio::time::Instant;
 
 use super::{
-    Leader, NOTHING_TO_WRITE,
+    Effect, Leader, NOTHING_TO_WRITE,
     decision::{Known, decide},
 };
 use crate::monitor::Monitor;
@@ -117,6 +117,30 @@ impl Leader {
             intent.spec.cid
         );
         Err(WriteError::Unavailable(text))
+    }
+
+    /// Fails if no peers suit the pin of a request. Changes nothing, and also works on a follower.
+    pub(in crate::cluster) async fn forecast_pin(
+        &self,
+        request: WriteRequest,
+        is_new: bool,
+    ) -> Result<(), WriteError> {
+        let this = Self(self.0.clone(), Effect::None);
+        let deadline = Instant::now() + self.0.settings.write_timeout;
+        let intent = Box::pin(this.intent(request, deadline)).await?;
+        let (known, intent) = match is_new {
+            true => (Known::default(), intent),
+            false => {
+                this.read_state(move |state| Ok((Known::read(state, &intent)?, intent)))
+                    .await?
+            }
+        };
+        let Some(mut spec) = decide(&intent, &known)? else {
+            return Ok(());
+        };
+        spec.apply_placement().map_err(WriteError::invalid)?;
+        let owner = owner(&intent.claimant, &known);
+        this.holders(&intent, owner, &spec, &known).await.map(drop)
     }
 
     async fn try_pin(

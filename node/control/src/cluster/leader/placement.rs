@@ -22,7 +22,7 @@ use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Leader;
+use super::{Effect, Leader};
 use crate::cluster::health::hints::{limit_hint, placement_hint, rule_hint};
 
 /// Lifetime of a reservation. By then, the metrics of the peer include the pin even if its size is
@@ -198,7 +198,9 @@ impl Leader {
 
     /// Reserves space for a pin of `size` bytes at these peers. A size of 0 is unknown.
     pub(crate) fn reserve(&self, peers: &[PeerId], size: u64) {
-        self.0.reservations.add(peers, Reserved::for_pin(size));
+        if self.1 == Effect::ReservesSpace {
+            self.0.reservations.add(peers, Reserved::for_pin(size));
+        }
     }
 
     /// Selects the peers for a pin of `size` bytes by their metrics, and reserves space at the new

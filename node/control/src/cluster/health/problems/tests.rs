@@ -412,6 +412,7 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         | ProblemCode::WritesInterrupted
         | ProblemCode::NotReplicated
         | ProblemCode::ReadsUnhashed
+        | ProblemCode::MetricMissing
         | ProblemCode::Notifications => {
             let own = crate::monitor::OwnProblem::new(Severity::Warning, String::new(), "check it");
             s.members[0].report.problems.insert(code, own);

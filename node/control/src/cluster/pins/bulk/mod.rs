@@ -27,7 +27,7 @@ use ipfs_cluster_protocol::{
     list::ListId,
     other_names::RemovedName,
     pin::{PinSpec, PinType},
-    rpc::{ClaimRequest, Claimant, Existing, PinIntent, WriteRequest},
+    rpc::{ClaimRequest, Claimant, Existing, PinIntent, WriteError, WriteRequest},
     state::{
         query,
         restore::{RestoredPin, SavedPin},
@@ -481,8 +481,17 @@ impl BulkRun {
             (true, PinChange::Unpin(cid)) => {
                 return Box::pin(Self::planned_unpin(&self.cluster, *cid)).await;
             }
-            (true, _) if is_raise && exists => return Ok(ChangeEffect::Raised),
-            (true, _) => return Ok(ChangeEffect::Applied),
+            (true, _) => {
+                let request = match raise.or(replacement).filter(|_| *pin != KnownPin::Absent) {
+                    Some(intent) => WriteRequest::Claim(ClaimRequest::Pin(intent.into()).into()),
+                    None => change.into_write(if_absent),
+                };
+                Box::pin(self.forecast(request, pin)).await?;
+                return Ok(match is_raise && exists {
+                    true => ChangeEffect::Raised,
+                    false => ChangeEffect::Applied,
+                });
+            }
             (false, _) => {}
         }
         let Some(intent) = raise.or(replacement) else {
@@ -556,7 +565,7 @@ impl BulkRun {
             self.apply(PinChange::Restore(own.into()), None, pin)
                 .await?;
         }
-        while !missing.is_empty() && !self.options.dry_run {
+        while !missing.is_empty() {
             let mut bytes = 0;
             let fitting = missing.iter().take_while(|claim| {
                 bytes += codec::encoded_len(claim);
@@ -564,8 +573,13 @@ impl BulkRun {
             });
             let count = fitting.count().max(1);
             saved.claims = missing.drain(..count).collect();
-            let change = PinChange::RestoreClaims(Box::new(saved.clone()));
-            self.write(change.into_write(true)).await?;
+            let request = PinChange::RestoreClaims(Box::new(saved.clone())).into_write(true);
+            match (self.options.dry_run, has_earlier_rules) {
+                (false, _) => drop(self.write(request).await?),
+                (true, false) => Box::pin(self.forecast(request, pin)).await?,
+                // The rules of the operator, which the state still lacks, would apply.
+                (true, true) => {}
+            }
         }
         let own = own.map(|own| PinChange::Restore(Box::new(own)));
         let effect = match own {
@@ -577,6 +591,18 @@ impl BulkRun {
             ChangeEffect::Unchanged if is_changed => ChangeEffect::Applied,
             effect => effect,
         })
+    }
+
+    /// Fails if the leader would find no peers for the write of a pin.
+    async fn forecast(&self, request: WriteRequest, pin: &KnownPin) -> Result<(), ClusterError> {
+        let request = self.cluster.within_limits(request).await?;
+        let is_new = *pin == KnownPin::Absent;
+        let select = || self.cluster.0.leader.forecast_pin(request.clone(), is_new);
+        match self.cluster.with_first_metrics(select).await {
+            // The write would first raise the feature level.
+            Err(WriteError::NotPinned) => Ok(()),
+            forecast => Ok(forecast?),
+        }
     }
 
     fn write(
