@@ -301,17 +301,19 @@ impl CommandContext {
             report.kept = of_list.kept_after_unpin(&report.plan.remove).await?;
             report.kept_count = report.kept.len() as u64;
         }
-        if args.dry_run || report.changes() == 0 {
+        if report.changes() == 0 {
             self.encoding.print(&report)?;
             return Ok(ExitReason::Success);
         }
-        // Standard output only contains the result.
-        eprint!("{}", report.text());
-        if !args.yes && !confirm()? {
-            return Ok(ExitReason::Cancelled);
+        if !args.dry_run {
+            // Standard output only contains the result.
+            eprint!("{}", report.text());
+            if !args.yes && !confirm()? {
+                return Ok(ExitReason::Cancelled);
+            }
         }
         of_list.started_at = std::time::Instant::now();
-        if !of_list.apply(&mut report).await? {
+        if !of_list.apply(&mut report, args.dry_run).await? {
             return Ok(ExitReason::Cancelled);
         }
         self.encoding.print(&report)?;
@@ -370,12 +372,15 @@ impl CommandContext {
     }
 
     /// Makes the changes, and adds their results to the report. Unpins nothing if another change
-    /// failed. Returns `false` after an interruption.
-    async fn apply(&self, report: &mut SyncReport) -> Result<bool, CommandError> {
+    /// failed. A dry run only adds the pins that would fail. Returns `false` after an interruption.
+    async fn apply(&self, report: &mut SyncReport, dry_run: bool) -> Result<bool, CommandError> {
         let job = |action| BulkJob {
             action,
             options: PinOptions::default(),
-            mode: BulkMode::default(),
+            mode: BulkMode {
+                dry_run,
+                ..BulkMode::default()
+            },
         };
         let plan = &report.plan;
         let pins = plan.add.iter().chain(&plan.change);
@@ -386,6 +391,10 @@ impl CommandContext {
         let Some(written) = self.send_changes(&job(BulkAction::Pin), written).await? else {
             return Ok(false);
         };
+        if dry_run {
+            report.failed = written.sum.failed;
+            return Ok(true);
+        }
         report.applied = true;
         report.prune &= written.failures == 0;
         if !report.prune || report.plan.remove.is_empty() {

@@ -27,7 +27,7 @@ use ipfs_cluster_protocol::{
     list::ListId,
     other_names::RemovedName,
     pin::{PinSpec, PinType},
-    rpc::{ClaimRequest, Claimant, Existing, PinIntent, WriteError, WriteRequest},
+    rpc::{ClaimRequest, Claimant, Existing, PinIntent, WriteRequest},
     state::{
         query,
         restore::{RestoredPin, SavedPin},
@@ -369,7 +369,7 @@ impl BulkRun {
                 ..
             } = line;
             if let Some(list) = list {
-                results.push((position, Box::pin(self.sync(change, list)).await));
+                results.push((position, Box::pin(self.sync(change, list, &pin)).await));
                 continue;
             }
             let (intent, replaced) = self.compare(&mut change, existing, &pin);
@@ -513,7 +513,12 @@ impl BulkRun {
     }
 
     /// Changes the claim of a list. The client has compared the list.
-    async fn sync(&self, change: PinChange, list: ListId) -> Result<ChangeEffect, ClusterError> {
+    async fn sync(
+        &self,
+        change: PinChange,
+        list: ListId,
+        pin: &KnownPin,
+    ) -> Result<ChangeEffect, ClusterError> {
         self.cluster.require_trash().await?;
         let request = match (change, self.options.dry_run) {
             (PinChange::Unpin(cid), true)
@@ -525,7 +530,7 @@ impl BulkRun {
             {
                 return Ok(ChangeEffect::Kept);
             }
-            (_, true) => return Ok(ChangeEffect::Applied),
+            (PinChange::Unpin(_), true) => return Ok(ChangeEffect::Applied),
             (PinChange::Unpin(cid), _) => ClaimRequest::Command(ClaimCommand::Prune(cid, list)),
             (PinChange::Pin(mut spec), _) => {
                 list.write_to(&mut spec.metadata);
@@ -539,7 +544,12 @@ impl BulkRun {
                 ));
             }
         };
-        self.write(WriteRequest::Claim(request.into())).await
+        let request = WriteRequest::Claim(request.into());
+        if self.options.dry_run {
+            Box::pin(self.forecast(request, pin)).await?;
+            return Ok(ChangeEffect::Applied);
+        }
+        self.write(request).await
     }
 
     /// Restores the missing claims of a pin, and then that of the operator.
@@ -576,7 +586,14 @@ impl BulkRun {
             let request = PinChange::RestoreClaims(Box::new(saved.clone())).into_write(true);
             match (self.options.dry_run, has_earlier_rules) {
                 (false, _) => drop(self.write(request).await?),
-                (true, false) => Box::pin(self.forecast(request, pin)).await?,
+                (true, false) => match Box::pin(self.forecast(request, pin)).await {
+                    // The write would first raise the feature level to that of claims.
+                    Err(ClusterError::NotPinned) => {
+                        let merged = PinChange::Restore(saved.pin.clone().into());
+                        Box::pin(self.forecast(merged.into_write(true), pin)).await?;
+                    }
+                    forecast => forecast?,
+                },
                 // The rules of the operator, which the state still lacks, would apply.
                 (true, true) => {}
             }
@@ -596,13 +613,10 @@ impl BulkRun {
     /// Fails if the leader would find no peers for the write of a pin.
     async fn forecast(&self, request: WriteRequest, pin: &KnownPin) -> Result<(), ClusterError> {
         let request = self.cluster.within_limits(request).await?;
+        // A tenant does not learn whether others have the content.
         let is_new = *pin == KnownPin::Absent;
         let select = || self.cluster.0.leader.forecast_pin(request.clone(), is_new);
-        match self.cluster.with_first_metrics(select).await {
-            // The write would first raise the feature level.
-            Err(WriteError::NotPinned) => Ok(()),
-            forecast => Ok(forecast?),
-        }
+        Ok(self.cluster.with_first_metrics(select).await?)
     }
 
     fn write(
