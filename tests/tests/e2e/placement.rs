@@ -145,7 +145,7 @@ fn restore_leaves_out_only_the_pins_of_a_lost_region() {
         ctl(peer, 0, &format!("backup --content {copy}"));
         let heir = Cluster::start(Setup::with_peers(1)).await;
         until_available(&heir).await;
-        let planned = ctl(&heir.peers[0], 4, &format!("restore --dry-run {copy}"));
+        let planned = ctl(&heir.peers[0], 2, &format!("restore --dry-run {copy}"));
         assert!(planned.contains("region=us cannot be met"), "{planned}");
         let printed = ctl(&heir.peers[0], 4, &format!("restore {copy}"));
         assert!(
@@ -153,12 +153,16 @@ fn restore_leaves_out_only_the_pins_of_a_lost_region() {
             "{printed}"
         );
         assert_eq!(ctl(&heir.peers[0], 0, "cat plain/file"), "plain");
-        let refused = ctl(&heir.peers[0], 2, &format!("folder save {path} us"));
+        let refused = ctl(
+            &heir.peers[0],
+            2,
+            &format!("folder save --replication 1 {path} us"),
+        );
         assert!(
             refused.contains("copies and rules are unknown"),
             "{refused}"
         );
-        for flags in ["--replication 1 ", ""] {
+        for flags in ["--replication 1 --on= ", ""] {
             ctl(&heir.peers[0], 0, &format!("folder save {flags}{path} us"));
         }
     });
@@ -181,6 +185,12 @@ fn dry_run_fails_where_the_pin_would() {
             ] {
                 let planned = ctl(peer, code, &format!("pin add --dry-run {flags} {cid}"));
                 assert!(planned.contains(text), "{flags}: {planned}");
+            }
+            let list = peer.dir.join("list");
+            fs::write(&list, random_cid()).unwrap();
+            for (rule, code) in [("region=us:2", 2), ("region=us", 0)] {
+                let sync = format!("pin sync --dry-run --on {rule} {}", list.display());
+                assert_eq!(ctl(peer, code, &sync).contains("cannot be met"), code == 2);
             }
         }
         let listed = ctl(&cluster.peers[0], 0, "pin ls");
@@ -206,6 +216,14 @@ fn folder_changes_its_region_in_one_pass() {
         let moved = ctl(peer, 0, &format!("folder save --on region=eu {path} f"));
         assert!(!moved.contains("trying again"), "{moved}");
         until_on(&cluster, moved.split_whitespace().nth(2).unwrap(), &[1, 2]).await;
+        for flags in ["--on= ", ""] {
+            fs::write(dir.path().join("new"), flags).unwrap();
+            let freed = ctl(peer, 0, &format!("folder save {flags}{path} f"));
+            assert!(!freed.contains("warning"), "{freed}");
+            let cid = freed.split_whitespace().nth(2).unwrap();
+            until_on(&cluster, cid, &[0, 1, 2]).await;
+            assert!(!ctl(peer, 0, &format!("--enc json pin ls {cid}")).contains("placement-on"));
+        }
     });
 }
 

@@ -6,7 +6,7 @@ use ipfs_cluster_protocol::{
     api::{add::AddParams, hint::Reason},
     claim::{ClaimCommand, Deployment, Owner},
     pin::{PinSpec, Replication},
-    placement::{MAX_SIZE_KEY, RULES_KEY},
+    placement::{MAX_SIZE_KEY, RULES_KEY, rules_in},
     records::folder::{Folder, VersionOptions, label},
     rpc::ClaimRequest,
     site::target_root,
@@ -178,7 +178,7 @@ impl Cluster {
                     options.replication_factor_max,
                 ) == (0, 0)
                     && (former.replication != Replication::Everywhere
-                        || !options.metadata.contains_key(RULES_KEY))
+                        || rules_in(&options.metadata).is_none())
                 {
                     (
                         options.replication_factor_min,
@@ -216,14 +216,14 @@ impl Cluster {
         let names_copies = factors != (0, 0) && !self.is_limited();
         // The defaults could mean fewer copies, or copies where the rules permit none.
         if lacks_claim
-            && !(names_copies || options.metadata.contains_key(RULES_KEY) || self.is_limited())
+            && !(names_copies && options.metadata.contains_key(RULES_KEY) || self.is_limited())
         {
             return Err(ClusterError::Invalid(Reason::new(
                 format!(
                     "the newest version of {} has no pin, so its copies and rules are unknown",
                     label(key)
                 ),
-                "if a restore has left it out, repeat that; otherwise, save once with --replication or --on",
+                "if a restore has left it out, repeat that; otherwise, save once with --replication and --on, such as --on '' for no rules",
             )));
         }
         Ok(VersionStart {
