@@ -24,7 +24,10 @@ use ipfs_cluster_protocol::{
 use super::versions;
 use crate::{
     causes::{Finding, Step, list},
-    cluster::{Cluster, ClusterError, ItemStream, RequestError},
+    cluster::{
+        Cluster, ClusterError, ItemStream, RequestError,
+        add::{RENEW_CLAIM, lacks_newest_claim},
+    },
 };
 
 /// Operations on the folders of the operator or of a tenant.
@@ -67,17 +70,30 @@ impl Folders<'_> {
             return Ok(None);
         }
         let read = self.0.read_state(move |state| {
-            let mut names = Vec::new();
+            let (mut names, mut unpinned) = (Vec::new(), Vec::new());
             for Folder(folder) in folders.values().filter(|folder| folder.0.tenant.is_none()) {
-                if query::version(state, &folder.host, folder.history.live)?
+                // The watch can be behind the state.
+                let Some(folder) = query::site(state, &folder.host)? else {
+                    continue;
+                };
+                if lacks_newest_claim(state, &folder)? {
+                    unpinned.push(label(&folder.host).to_owned());
+                } else if query::version(state, &folder.host, folder.history.live)?
                     .is_some_and(|newest| newest.is_incomplete)
                 {
                     names.push(label(&folder.host).to_owned());
                 }
             }
-            Ok(names)
+            Ok((names, unpinned))
         });
-        let names = read.await?;
+        let (names, unpinned) = read.await?;
+        if !unpinned.is_empty() {
+            let names = list(&unpinned, "and");
+            return Ok(Some(Finding::new(
+                format!("the newest version of folder {names} has no pin"),
+                Step::write(RENEW_CLAIM),
+            )));
+        }
         Ok((!names.is_empty()).then(|| {
             Finding::new(
                 format!(

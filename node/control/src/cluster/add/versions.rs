@@ -9,7 +9,7 @@ use ipfs_cluster_protocol::{
     placement::{MAX_SIZE_KEY, RULES_KEY, rules_in},
     records::folder::{Folder, VersionOptions, label},
     rpc::ClaimRequest,
-    site::target_root,
+    site::{Site, target_root},
     state::{StateHeader, StateRead, StoreError, query},
     tree::{TREE_NAME, is_tree},
 };
@@ -22,6 +22,9 @@ use crate::cluster::{Cluster, ClusterError, Commit, files::Files};
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of the newest versions among which an upload looks for its own.
 const LATER_VERSIONS_MAX: usize = 256;
+
+/// Next step for a folder whose newest version lacks its claim.
+pub(crate) const RENEW_CLAIM: &str = "if a restore has left it out, repeat that; otherwise, save once with --replication and --on, such as --on '' for no rules";
 
 /// Checks the options that no version of a website or a folder can have.
 pub(in crate::cluster) fn check_version_options(params: &AddParams) -> Result<(), ClusterError> {
@@ -62,15 +65,11 @@ pub(super) struct VersionStart {
     named_keys: Vec<String>,
 }
 
-/// Returns the revision of a folder, and whether its newest version lacks its claim.
-fn newest_version(state: &dyn StateRead, key: String) -> Result<(u64, bool), StoreError> {
-    let Some(folder) = query::site(state, &key)? else {
-        return Ok((0, false));
-    };
-    let owner = Owner::Version(key, folder.history.live);
+/// Returns whether the newest version of a folder lacks its claim, from which the next one would inherit.
+pub(crate) fn lacks_newest_claim(state: &dyn StateRead, folder: &Site) -> Result<bool, StoreError> {
+    let owner = Owner::Version(folder.host.clone(), folder.history.live);
     let claim = target_root(&folder.target).map(|root| query::claim(state, &root, &owner));
-    let lacks_claim = claim.transpose()?.flatten().is_none();
-    Ok((folder.history.revision(), lacks_claim))
+    Ok(!is_tree(&folder.host) && claim.transpose()?.flatten().is_none())
 }
 
 /// Upload that asks to become the next version of a folder.
@@ -204,10 +203,15 @@ impl Cluster {
         let Purpose::Folder(key, version) = purpose else {
             return Ok(VersionStart::default());
         };
-        let read = key.clone();
-        let (revision, lacks_claim) = self
-            .read_state(move |state| newest_version(state, read))
-            .await?;
+        let host = key.clone();
+        let read = move |state: &dyn StateRead| match query::site(state, &host)? {
+            Some(folder) => Ok((
+                folder.history.revision(),
+                lacks_newest_claim(state, &folder)?,
+            )),
+            None => Ok((0, false)),
+        };
+        let (revision, lacks_claim) = self.read_state(read).await?;
         let options = &params.options;
         let factors = (
             options.replication_factor_min,
@@ -220,10 +224,10 @@ impl Cluster {
         {
             return Err(ClusterError::Invalid(Reason::new(
                 format!(
-                    "the newest version of {} has no pin, so its copies and rules are unknown",
+                    "the newest version of {} has no pin, so its copies, rules, size limit and metadata are unknown",
                     label(key)
                 ),
-                "if a restore has left it out, repeat that; otherwise, save once with --replication and --on, such as --on '' for no rules",
+                RENEW_CLAIM,
             )));
         }
         Ok(VersionStart {
