@@ -158,10 +158,13 @@ fn restore_leaves_out_only_the_pins_of_a_lost_region() {
             2,
             &format!("folder save --replication 1 {path} us"),
         );
-        assert!(
-            refused.contains("copies and rules are unknown"),
-            "{refused}"
-        );
+        assert!(refused.contains("has no pin, so its copies"), "{refused}");
+        until(&heir.peers[0], "/overview", |overview| {
+            overview["problems"]
+                .to_string()
+                .contains("folder us has no pin")
+        })
+        .await;
         for flags in ["--replication 1 --on= ", ""] {
             ctl(&heir.peers[0], 0, &format!("folder save {flags}{path} us"));
         }
@@ -198,6 +201,35 @@ fn dry_run_fails_where_the_pin_would() {
             listed.lines().count() == 1 && !listed.contains("region"),
             "{listed}"
         );
+    });
+}
+
+#[test]
+fn dry_run_names_the_refusals_of_the_real_run() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, denied, new) = (&cluster.peers[0], random_cid(), random_cid());
+        let pinned = add(peer, "", b"content").await;
+        ctl(peer, 0, &format!("deny add {denied}"));
+        ctl(peer, 0, "tenant create acme --max-pins 1");
+        let planned = format!("pin add --tenant acme --dry-run {new} {pinned}");
+        assert!(ctl(peer, 0, &planned).contains("can exceed the quota"));
+        ctl(
+            peer,
+            0,
+            &format!("pin add --tenant acme --no-status {pinned}"),
+        );
+        for (arguments, cause) in [
+            (denied, "is denied"),
+            (format!("--mode direct {pinned}"), "in recursive mode"),
+            (format!("--max-size 1 {pinned}"), "larger than max-size"),
+            (format!("--tenant acme {new}"), "quota exceeded"),
+        ] {
+            for flag in ["--dry-run", "--no-status"] {
+                let refused = ctl(peer, 2, &format!("pin add {flag} {arguments}"));
+                assert!(refused.contains(cause), "{flag} {arguments}: {refused}");
+            }
+        }
     });
 }
 

@@ -109,6 +109,10 @@ impl CommandContext {
         job: BulkJob,
         input: BulkInput,
     ) -> Result<ExitReason, CommandError> {
+        // An unpin begins before it looks up its names.
+        if job.mode.dry_run && job.action != BulkAction::Unpin {
+            self.begin_dry_run().await;
+        }
         let Some(report) = self.send_changes(&job, input).await? else {
             return Ok(ExitReason::Cancelled);
         };
@@ -143,6 +147,15 @@ impl CommandContext {
         })
     }
 
+    /// Lets the peer apply all acknowledged writes, or notes that it has not.
+    pub(super) async fn begin_dry_run(&self) {
+        if self.catch_up().await.is_err_and(|e| e.status() != 403) {
+            eprintln!(
+                "note: no quorum has confirmed the pins of this peer, so the real run may differ or fail"
+            );
+        }
+    }
+
     /// Sends the changes of all pins in the input, and prints those that fail. Returns `None` after
     /// an interruption.
     pub(super) async fn send_changes(
@@ -173,6 +186,12 @@ impl CommandContext {
                 () = undo.finish(None) => {}
                 Ok(()) = tokio::signal::ctrl_c() => return Ok(None),
             }
+        }
+        let adds_pins = job.action != BulkAction::Unpin && progress.report.sum.applied > 1;
+        if job.mode.dry_run && adds_pins && self.is_tenant().await {
+            eprintln!(
+                "note: a dry run checks each pin by itself; together, they can exceed the quota"
+            );
         }
         Ok(Some(progress.report))
     }

@@ -182,6 +182,9 @@ impl CommandContext {
         self.read_clock().await;
         let (pin, dry_run) = (args.pin.with_peer_ids(&self.client).await?, args.dry_run);
         let job = import_job(pin.options(args.replication.unwrap_or(0))?, dry_run);
+        if dry_run {
+            self.begin_dry_run().await;
+        }
 
         let mut account = Account::new(args.only != OnlyFlags::default());
         let archives = self.import_archives(&job, &mut lists, &args.only, &mut account);

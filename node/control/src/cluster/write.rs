@@ -82,11 +82,29 @@ impl Cluster {
         if !is_report {
             self.check_writes_enabled()?;
         }
+        self.check_denylist(&request)?;
+        let deadline = Instant::now() + self.0.settings.write_timeout;
+        self.write_until(request, deadline).await
+    }
+
+    fn check_denylist(&self, request: &WriteRequest) -> Result<(), ClusterError> {
         if let Some(cid) = request.pinned_cid() {
             self.0.ipfs.denylist().check_cid(&cid)?;
         }
-        let deadline = Instant::now() + self.0.settings.write_timeout;
-        self.write_until(request, deadline).await
+        Ok(())
+    }
+
+    /// Fails if [`Self::write`] would refuse a pin in the present state. Changes nothing.
+    pub(super) fn forecast(
+        &self,
+        request: WriteRequest,
+    ) -> BoxFuture<'_, Result<(), ClusterError>> {
+        Box::pin(async move {
+            let request = self.within_limits(request).await?;
+            self.check_denylist(&request)?;
+            let forecast = || self.0.leader.forecast_pin(request.clone());
+            Ok(self.with_first_metrics(forecast).await?)
+        })
     }
 
     /// Waits until this peer has published the changes of a log entry, but not for long.

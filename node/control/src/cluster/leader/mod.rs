@@ -10,6 +10,7 @@ pub(crate) mod damage_watch;
 pub(super) mod decision;
 pub mod expiry;
 pub mod feature_level;
+mod forecast;
 mod holders;
 mod intents;
 pub(crate) mod last_copies;

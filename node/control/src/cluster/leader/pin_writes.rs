@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
     id::{Cid, PeerId},
     pin::{Pin, PinMode, PinSpec, PinType, Replication},
     request::PinRequestId,
-    rpc::{Claimant, Existing, Peers, PinIntent, WriteError, WriteRequest, Written},
+    rpc::{Claimant, Existing, Peers, PinIntent, WriteError, Written},
     state::{StateHeader, StateRead, StoreError, query},
     tenant::TenantAction,
     time::Timestamp,
@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
 use tokio::time::Instant;
 
 use super::{
-    Effect, Leader, NOTHING_TO_WRITE,
+    Leader, NOTHING_TO_WRITE,
     decision::{Known, decide},
 };
 use crate::monitor::Monitor;
@@ -46,6 +46,10 @@ pub(in crate::cluster) fn check_request(
         )));
     }
     spec.check_limits().map_err(WriteError::invalid)
+}
+
+fn is_restore(intent: &PinIntent) -> bool {
+    matches!(intent.claimant, Claimant::Restored(..) | Claimant::Saved(_))
 }
 
 /// Returns the owner for the selection of the holders.
@@ -119,28 +123,24 @@ impl Leader {
         Err(WriteError::Unavailable(text))
     }
 
-    /// Fails if no peers suit the pin of a request. Changes nothing, and also works on a follower.
-    pub(in crate::cluster) async fn forecast_pin(
+    /// Checks the decided options, and selects their holders.
+    pub(super) async fn checked_holders(
         &self,
-        request: WriteRequest,
-        is_new: bool,
-    ) -> Result<(), WriteError> {
-        let this = Self(self.0.clone(), Effect::None);
-        let deadline = Instant::now() + self.0.settings.write_timeout;
-        let intent = Box::pin(this.intent(request, deadline)).await?;
-        let (known, intent) = match is_new {
-            true => (Known::default(), intent),
-            false => {
-                this.read_state(move |state| Ok((Known::read(state, &intent)?, intent)))
-                    .await?
+        intent: &PinIntent,
+        spec: &PinSpec,
+        known: &Known,
+    ) -> Result<Vec<PeerId>, WriteError> {
+        if !is_restore(intent) && !matches!(intent.claimant, Claimant::Edited(_)) {
+            // A restore raises pins with options that clients cannot choose.
+            if intent.existing != Existing::Raise || known.own.is_none() {
+                check_request(&intent.spec, &self.0.monitor)?;
             }
-        };
-        let Some(mut spec) = decide(&intent, &known)? else {
-            return Ok(());
-        };
-        spec.apply_placement().map_err(WriteError::invalid)?;
-        let owner = owner(&intent.claimant, &known);
-        this.holders(&intent, owner, &spec, &known).await.map(drop)
+            spec.placement()
+                .check_size(spec.size)
+                .map_err(WriteError::invalid)?;
+        }
+        let owner = owner(&intent.claimant, known);
+        self.holders(intent, owner, spec, known).await
     }
 
     async fn try_pin(
@@ -151,28 +151,17 @@ impl Leader {
         known: &Known,
         deadline: Instant,
     ) -> Result<Written, WriteError> {
-        let owner = owner(&intent.claimant, known);
-        let is_restore = matches!(intent.claimant, Claimant::Restored(..) | Claimant::Saved(_));
         // Below this level, the factor -1 of a later owner would override the rules of the pin.
         if let Some(pin) = &known.pin
             && pin.spec.replication != Replication::Everywhere
             && spec.replication == Replication::Everywhere
-            && owner != Owner::Operator
+            && owner(&intent.claimant, known) != Owner::Operator
             && !self.has_level(LEVEL_TRASH, deadline).await?
         {
             spec.replication = pin.spec.under_rules(spec.replication);
         }
         self.admit_placement(&mut spec, deadline).await?;
-        if !is_restore && !matches!(intent.claimant, Claimant::Edited(_)) {
-            // A restore raises pins with options that clients cannot choose.
-            if intent.existing != Existing::Raise || known.own.is_none() {
-                check_request(&intent.spec, &self.0.monitor)?;
-            }
-            spec.placement()
-                .check_size(spec.size)
-                .map_err(WriteError::invalid)?;
-        }
-        let allocations = self.holders(intent, owner, &spec, known).await?;
+        let allocations = self.checked_holders(intent, &spec, known).await?;
         let mut command = self.command(
             intent.claimant.clone(),
             spec.clone(),
@@ -185,7 +174,7 @@ impl Leader {
             *if_rev = None;
         }
         let committed = self.0.consensus.propose(session, command, deadline).await?;
-        if is_restore || intent.existing == Existing::Keep {
+        if is_restore(intent) || intent.existing == Existing::Keep {
             return Ok(committed.into());
         }
         // Another client may have removed the pin after an earlier attempt.
@@ -205,7 +194,7 @@ impl Leader {
     }
 
     #[expect(clippy::too_many_lines, reason = "one arm per claimant")]
-    fn command(
+    pub(super) fn command(
         &self,
         claimant: Claimant,
         spec: PinSpec,

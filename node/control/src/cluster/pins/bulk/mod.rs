@@ -369,7 +369,7 @@ impl BulkRun {
                 ..
             } = line;
             if let Some(list) = list {
-                results.push((position, Box::pin(self.sync(change, list, &pin)).await));
+                results.push((position, Box::pin(self.sync(change, list)).await));
                 continue;
             }
             let (intent, replaced) = self.compare(&mut change, existing, &pin);
@@ -486,7 +486,7 @@ impl BulkRun {
                     Some(intent) => WriteRequest::Claim(ClaimRequest::Pin(intent.into()).into()),
                     None => change.into_write(if_absent),
                 };
-                Box::pin(self.forecast(request, pin)).await?;
+                self.cluster.forecast(request).await?;
                 return Ok(match is_raise && exists {
                     true => ChangeEffect::Raised,
                     false => ChangeEffect::Applied,
@@ -513,12 +513,7 @@ impl BulkRun {
     }
 
     /// Changes the claim of a list. The client has compared the list.
-    async fn sync(
-        &self,
-        change: PinChange,
-        list: ListId,
-        pin: &KnownPin,
-    ) -> Result<ChangeEffect, ClusterError> {
+    async fn sync(&self, change: PinChange, list: ListId) -> Result<ChangeEffect, ClusterError> {
         self.cluster.require_trash().await?;
         let request = match (change, self.options.dry_run) {
             (PinChange::Unpin(cid), true)
@@ -546,7 +541,7 @@ impl BulkRun {
         };
         let request = WriteRequest::Claim(request.into());
         if self.options.dry_run {
-            Box::pin(self.forecast(request, pin)).await?;
+            self.cluster.forecast(request).await?;
             return Ok(ChangeEffect::Applied);
         }
         self.write(request).await
@@ -586,11 +581,11 @@ impl BulkRun {
             let request = PinChange::RestoreClaims(Box::new(saved.clone())).into_write(true);
             match (self.options.dry_run, has_earlier_rules) {
                 (false, _) => drop(self.write(request).await?),
-                (true, false) => match Box::pin(self.forecast(request, pin)).await {
+                (true, false) => match self.cluster.forecast(request).await {
                     // The write would first raise the feature level to that of claims.
                     Err(ClusterError::NotPinned) => {
                         let merged = PinChange::Restore(saved.pin.clone().into());
-                        Box::pin(self.forecast(merged.into_write(true), pin)).await?;
+                        self.cluster.forecast(merged.into_write(true)).await?;
                     }
                     forecast => forecast?,
                 },
@@ -608,15 +603,6 @@ impl BulkRun {
             ChangeEffect::Unchanged if is_changed => ChangeEffect::Applied,
             effect => effect,
         })
-    }
-
-    /// Fails if the leader would find no peers for the write of a pin.
-    async fn forecast(&self, request: WriteRequest, pin: &KnownPin) -> Result<(), ClusterError> {
-        let request = self.cluster.within_limits(request).await?;
-        // A tenant does not learn whether others have the content.
-        let is_new = *pin == KnownPin::Absent;
-        let select = || self.cluster.0.leader.forecast_pin(request.clone(), is_new);
-        Ok(self.cluster.with_first_metrics(select).await?)
     }
 
     fn write(
