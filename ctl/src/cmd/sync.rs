@@ -391,12 +391,11 @@ impl CommandContext {
         let Some(written) = self.send_changes(&job(BulkAction::Pin), written).await? else {
             return Ok(false);
         };
-        if dry_run {
-            report.failed = written.sum.failed;
+        report.applied = !dry_run;
+        report.prune &= written.failures == 0;
+        if dry_run && report.prune {
             return Ok(true);
         }
-        report.applied = true;
-        report.prune &= written.failures == 0;
         if !report.prune || report.plan.remove.is_empty() {
             report.set_result(written);
             return Ok(true);

@@ -450,7 +450,7 @@ pub enum ProblemCode {
     PinsUnconfirmed,
     /// The embedded IPFS node of a peer reads its packs after a start.
     StoreLoading,
-    /// The newest version of a folder of the operator may lack files.
+    /// The newest version of a folder of the operator may lack files, or has no pin.
     FolderIncomplete,
     /// Only the Kubo node of one peer has some mutable files or keys.
     NotReplicated,

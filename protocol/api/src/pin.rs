@@ -330,7 +330,11 @@ impl PinOptions {
             query.push("expire-at", Time::from(at));
         }
         for (key, value) in self.metadata.iter().filter(|(k, _)| !k.is_empty()) {
-            query.push(format!("{METADATA_PREFIX}{key}"), value);
+            match (key.as_str(), value.as_str()) {
+                // Only an upload to a folder heeds this.
+                (RULES_KEY, "") => query.push("on", ""),
+                _ => query.push(format!("{METADATA_PREFIX}{key}"), value),
+            }
         }
         if let Some(cid) = self.pin_update {
             query.push("pin-update", cid);

@@ -196,6 +196,10 @@ fn dry_run_fails_where_the_pin_would() {
                 assert_eq!(ctl(peer, code, &sync).contains("cannot be met"), code == 2);
             }
         }
+        let line = json!({"cid": random_cid(), "metadata": {"placement-on": ""}}).to_string();
+        let port = cluster.peers[0].rest_port();
+        let sent = http::send(port, "POST", "/pins?restore=true", "", line.as_bytes());
+        assert!(sent.await.unwrap().text().contains("invalid rule"));
         let listed = ctl(&cluster.peers[0], 0, "pin ls");
         assert!(
             listed.lines().count() == 1 && !listed.contains("region"),

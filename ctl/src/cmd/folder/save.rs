@@ -99,7 +99,7 @@ impl SaveArgs {
         let options = PinOptions {
             replication_factor_min: self.replication,
             replication_factor_max: self.replication,
-            metadata: self.placement.add_to(metadata(&self.metadata)?)?,
+            metadata: self.placement.add_to_version(metadata(&self.metadata)?)?,
             ..PinOptions::default()
         };
         self.import.apply(

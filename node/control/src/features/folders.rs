@@ -63,7 +63,7 @@ impl Folders<'_> {
             .await
     }
 
-    /// Names the incomplete folders of the operator. Tenants cannot raise its alerts.
+    /// Names the folders of the operator whose newest version is incomplete or has no pin. Tenants cannot raise its alerts.
     pub(super) async fn problem(&self) -> Result<Option<Finding>, ClusterError> {
         let folders = self.0.records::<Folder>().borrow().clone();
         if folders.is_empty() {
@@ -87,24 +87,24 @@ impl Folders<'_> {
             Ok((names, unpinned))
         });
         let (names, unpinned) = read.await?;
-        if !unpinned.is_empty() {
-            let names = list(&unpinned, "and");
-            return Ok(Some(Finding::new(
-                format!("the newest version of folder {names} has no pin"),
-                Step::write(RENEW_CLAIM),
-            )));
-        }
-        Ok((!names.is_empty()).then(|| {
-            Finding::new(
-                format!(
-                    "the newest version of folder {} is incomplete, so no older one expires",
-                    list(&names, "and")
-                ),
-                Step::write(
-                    "save the folder again with one run at a time, and correct or ignore any file that \"folder save\" names",
-                ),
+        let kinds = [
+            (unpinned, "has no pin", RENEW_CLAIM),
+            (
+                names,
+                "is incomplete, so no older one expires",
+                "save the folder again with one run at a time, and correct or ignore any file that \"folder save\" names",
+            ),
+        ];
+        let found = kinds.iter().filter(|(names, ..)| !names.is_empty());
+        let texts = found.clone().map(|(names, fault, _)| {
+            format!(
+                "the newest version of folder {} {fault}",
+                list(names, "and")
             )
-        }))
+        });
+        let message = Vec::from_iter(texts).join("; ");
+        let step = found.map(|(.., step)| Step::write(*step)).next();
+        Ok(step.map(|step| Finding::new(message, step)))
     }
 
     pub async fn get(&self, name: &str) -> Result<FolderInfo, RequestError> {

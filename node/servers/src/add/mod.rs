@@ -46,6 +46,7 @@ use ipfs_cluster_protocol::{
         site::parse_host,
     },
     limits::{BLOCK_BYTES_MAX, BLOCK_PUT_BLOCKS_MAX},
+    placement::RULES_KEY,
     rpc::Existing,
 };
 use ipfs_cluster_runtime::{http::client::with_causes, scratch::Scratch};
@@ -216,7 +217,7 @@ impl UploadApi {
 }
 
 /// Reads the use of an upload from its query, and checks its options for that.
-pub(super) fn purpose(request: &ApiRequest, params: &AddParams) -> Result<Purpose, ApiError> {
+pub(super) fn purpose(request: &ApiRequest, params: &mut AddParams) -> Result<Purpose, ApiError> {
     let query = &request.query;
     let flag = |key| query.bool(key, false).map_err(ApiError::bad_request);
     let purpose = match (
@@ -243,6 +244,11 @@ pub(super) fn purpose(request: &ApiRequest, params: &AddParams) -> Result<Purpos
         (None, "", false) => Purpose::default(),
         (None, host, _) => Purpose::Site(parse_host(host).map_err(ApiError::bad_request)?),
     };
+    // Empty rules end those that a version would inherit.
+    if matches!(purpose, Purpose::Folder(..)) && query.get_all("on").next().is_some() {
+        let rules = params.options.metadata.entry(RULES_KEY.to_owned());
+        rules.or_default();
+    }
     let checked = purpose.check(params).map_err(ApiError::from);
     checked.map_err(ApiError::with_client_status)?;
     Ok(purpose)
@@ -258,10 +264,10 @@ pub(super) async fn add(mut request: ApiRequest) -> Result<Response, ApiError> {
         profile.set_as_default(&mut request.query);
     }
     let params = AddParams::from_query(&request.query, request.cluster.now());
-    let params = params.map_err(ApiError::bad_request)?;
+    let mut params = params.map_err(ApiError::bad_request)?;
     let only_hash = request.query.bool("only-hash", false);
     let only_hash = only_hash.map_err(ApiError::bad_request)?;
-    let target = UploadTarget::Cluster(request.cluster.clone(), purpose(&request, &params)?);
+    let target = UploadTarget::Cluster(request.cluster.clone(), purpose(&request, &mut params)?);
     upload(
         target,
         only_hash,

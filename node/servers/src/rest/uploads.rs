@@ -36,11 +36,11 @@ fn check_count(count: usize, max: usize) -> Result<(), ApiError> {
 pub(super) async fn start(mut request: ApiRequest) -> Result<Response, ApiError> {
     let start: UploadStart = request.read_json().await?;
     check_count(start.sample.len(), SAMPLE_MAX)?;
-    let params = AddParams::from_query(&request.query, request.cluster.now())
+    let mut params = AddParams::from_query(&request.query, request.cluster.now())
         .map_err(ApiError::bad_request)?;
     let lease = request
         .cluster
-        .start_lease(purpose(&request, &params)?, params, start)
+        .start_lease(purpose(&request, &mut params)?, params, start)
         .await?;
     let refusal = || {
         Reason::new(

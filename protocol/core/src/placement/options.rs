@@ -56,7 +56,7 @@ pub fn rules_in(metadata: &BTreeMap<String, String>) -> Option<&str> {
 impl PlacementOptions {
     /// Reads the options from the metadata of a pin.
     pub fn parse(metadata: &BTreeMap<String, String>) -> Result<Self, OptionError> {
-        let rules = rules_in(metadata).map(str::parse);
+        let rules = metadata.get(RULES_KEY).map(|text| text.parse());
         let max_size = metadata.get(MAX_SIZE_KEY).map(|text| parse_size(text));
         Ok(Self {
             rules: rules.transpose()?.unwrap_or_default(),

@@ -187,6 +187,9 @@ impl Cluster {
                 former.metadata.append(&mut options.metadata);
                 options.metadata = former.metadata;
             }
+            if rules_in(&options.metadata).is_none() {
+                options.metadata.remove(RULES_KEY);
+            }
         }
         Ok(self
             .has_claims()

@@ -6,7 +6,7 @@ use ipfs_cluster_protocol::{
     api::pin::PinOptions,
     content::Block,
     pin::Replication,
-    placement::{OptionError, PlacementOptions, RULES_KEY, rules_in},
+    placement::{OptionError, PlacementOptions, RULES_KEY},
     tenant::Refusal,
 };
 
@@ -28,10 +28,6 @@ impl Cluster {
         requested: (i32, i32),
     ) -> Result<(i32, i32), ClusterError> {
         let settings = &self.0.settings;
-        // Empty rules only keep a version from inheriting others.
-        if rules_in(metadata).is_none() {
-            metadata.remove(RULES_KEY);
-        }
         let of_tenant = self.tenant_factors(metadata)?;
         // Tenants cannot choose rules through names, so only the empty prefix applies to them.
         let name = if of_tenant.is_some() { "" } else { name };
