@@ -145,13 +145,16 @@ fn restore_leaves_out_only_the_pins_of_a_lost_region() {
         ctl(peer, 0, &format!("backup --content {copy}"));
         let heir = Cluster::start(Setup::with_peers(1)).await;
         until_available(&heir).await;
-        let planned = ctl(&heir.peers[0], 2, &format!("restore --dry-run {copy}"));
-        assert!(planned.contains("region=us cannot be met"), "{planned}");
-        let printed = ctl(&heir.peers[0], 4, &format!("restore {copy}"));
-        assert!(
-            printed.contains("no peers suit 1 pin") && printed.contains("region=us"),
-            "{printed}"
-        );
+        for flag in ["--dry-run ", ""] {
+            let restore = format!("restore {flag}--replication 2 --only-name plain {copy}");
+            let stopped = ctl(&heir.peers[0], 2, &restore);
+            assert!(stopped.contains("--replication replaces"), "{stopped}");
+            let printed = ctl(&heir.peers[0], 4, &format!("restore {flag}{copy}"));
+            assert!(
+                printed.contains("no peers suit 1 pin") && printed.contains("region=us"),
+                "{printed}"
+            );
+        }
         assert_eq!(ctl(&heir.peers[0], 0, "cat plain/file"), "plain");
         let refused = ctl(
             &heir.peers[0],
@@ -437,6 +440,17 @@ fn content_above_max_size_is_not_pinned() {
             refused.contains("max-size") && !refused.contains("trying again"),
             "{refused}"
         );
+        let dir = tempfile::tempdir().unwrap();
+        let save = |code, flags: &str| {
+            let path = dir.path().display();
+            ctl(peer, code, &format!("folder save {flags}{path} grows"))
+        };
+        fs::write(dir.path().join("file"), "small").unwrap();
+        save(0, "--max-size 1MB ");
+        fs::rename(&file, dir.path().join("file")).unwrap();
+        let refused = save(2, "");
+        assert!(refused.contains("a higher --max-size"), "{refused}");
+        save(0, "--max-size 3MB ");
 
         let cid = http::ipfs_add(peer.ipfs_rpc_port(), "pin=false", &random_bytes(600_000)).await;
         ctl(

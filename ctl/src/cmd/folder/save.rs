@@ -21,6 +21,7 @@ use ipfs_cluster_protocol::{
         site::VersionInfo,
     },
     id::Cid,
+    placement::TOO_LARGE,
     site::target_root,
     units::format_size,
 };
@@ -184,20 +185,19 @@ fn print_traffic(bytes: u64, report: &UploadReport) {
     }
 }
 
-fn with_quota_hint(mut error: Error, folder: Option<&FolderInfo>) -> Error {
-    if error.is_over_quota()
-        && let (
-            Error::Api { hint, .. },
-            Some(FolderInfo {
-                name,
-                versions: 2..,
-                ..
-            }),
-        ) = (&mut error, folder)
-    {
+fn with_limit_hint(mut error: Error, folder: Option<&FolderInfo>) -> Error {
+    let is_over_quota = error.is_over_quota();
+    let (Error::Api { message, hint, .. }, Some(folder)) = (&mut error, folder) else {
+        return error;
+    };
+    if is_over_quota && folder.versions > 1 {
         *hint = Some(format!(
-            "the quota needs room for one more version; raise it, or save less; `ipfs-cluster-ctl folder set --keep N {name}` frees only what old versions do not share with the newest"
+            "the quota needs room for one more version; raise it, or save less; `ipfs-cluster-ctl folder set --keep N {}` frees only what old versions do not share with the newest",
+            folder.name
         ));
+    } else if message.contains(TOO_LARGE) {
+        let step = "a folder remembers its limit; save less, or once with a higher --max-size";
+        *hint = Some(step.to_owned());
     }
     error
 }
@@ -287,7 +287,7 @@ impl CommandContext {
             .client
             .upload(job, &mut show)
             .await
-            .map_err(|error| with_unpin_hint(with_quota_hint(error, before.as_ref()).into()))?;
+            .map_err(|error| with_unpin_hint(with_limit_hint(error, before.as_ref()).into()))?;
         display.bar.finish_and_clear();
         args.keep_cache(&report);
         print_traffic(tree.bytes, &report);

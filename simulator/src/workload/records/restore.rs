@@ -7,6 +7,7 @@ use ipfs_cluster_protocol::{
     api::{bulk::BulkResult, pin::PinOptions},
     export::ExportedPin,
     id::Cid,
+    placement::NOT_ENOUGH_PEERS,
 };
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -21,8 +22,6 @@ use crate::{
 
 /// Maximum number of restored pins. Their peers fetch the content again, which takes processor time.
 const PINS_MAX: usize = 10;
-/// Part of the error for a pin whose factors or rules the remaining peers cannot meet.
-const TOO_FEW_PEERS: &str = "not enough peers";
 
 impl Workload {
     /// Starts the last restore of a run. The receiver gets the first error.
@@ -66,7 +65,11 @@ impl RecordClient {
         self.delete(&current, &pins).await?;
         let lines: Result<Vec<_>, _> = pins.iter().map(serde_json::to_value).collect();
         let failed = self.change_pins(lines?, true).await?.failed;
-        if let Some(line) = failed.iter().find(|l| !l.message.contains(TOO_FEW_PEERS)) {
+        // The remaining peers may be too few for the factors of a pin.
+        if let Some(line) = failed
+            .iter()
+            .find(|l| !l.message.contains(NOT_ENOUGH_PEERS))
+        {
             anyhow::bail!("failed to restore pin {}: {}", line.cid, line.message);
         }
         let errors = self.restore_records(&backup.saved, true).await?;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt;
-use ipfs_cluster_ctl::client::BulkMode;
+use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_ctl::files::{
     archives::walk::{Subtree, Walk},
     export::PINS,
@@ -161,12 +161,12 @@ impl PinImport<'_> {
 
     fn leave_unplaced(&mut self, pins: &[(ExportedPin, Presence)], cause: &CommandError) {
         for (ExportedPin { pin, .. }, _) in pins {
-            let line = printable(&format!("left out: {} {}", pin.cid, pin.name));
+            let line = printable(&format!("no peers for: {} {}", pin.cid, pin.name));
             self.uploader.bar.suspend(|| eprintln!("{line}"));
         }
         let count = pins.len() as u64;
         let problem = format!("no peers suit {}: {cause}", counted(count, "pin"));
-        let next = "give enough peers the tags of this rule, and repeat the command";
+        let next = "check `ipfs-cluster-ctl overview`, give enough peers the tags of this rule, and repeat the command";
         self.account.add_gap(count, problem, next);
     }
 
@@ -250,9 +250,6 @@ impl PinImport<'_> {
             *presence != Presence::Held && exported.pin.pin_type != PinType::Meta
         });
         let lacking = Vec::from_iter(lacking.map(|(exported, _)| &mut exported.pin));
-        if self.job.mode.dry_run {
-            return Ok(());
-        }
         let options = PinOptions {
             replication_factor_min: *min,
             replication_factor_max: *max,
@@ -264,19 +261,21 @@ impl PinImport<'_> {
             ..PinOptions::default()
         };
         let roots = Vec::from_iter(lacking.iter().map(|pin| Subtree::of(pin)));
-        let receivers = self
-            .uploader
-            .upload(&roots, options)
-            .await
-            .inspect_err(|error| {
-                if error.to_string().contains(NOT_ENOUGH_PEERS) {
-                    let line = format!(
-                        "pins have the factors {min} to {max}; if `ipfs-cluster-ctl overview` shows no broken peer, --replication replaces them. \
-                         Earlier pins of the file stay, and a repetition continues with these"
-                    );
-                    self.uploader.bar.suspend(|| eprintln!("{line}"));
-                }
-            })?;
+        let explain = |error: &Error| {
+            if error.to_string().contains(NOT_ENOUGH_PEERS) {
+                let line = format!(
+                    "pins have the factors {min} to {max}; if `ipfs-cluster-ctl overview` shows no broken peer, --replication replaces them. \
+                     A restore stops at these pins, and a repetition continues with them"
+                );
+                self.uploader.bar.suspend(|| eprintln!("{line}"));
+            }
+        };
+        if self.job.mode.dry_run {
+            let forecast = self.uploader.forecast(&roots, &options).await;
+            return Ok(forecast.inspect_err(explain)?);
+        }
+        let receivers = self.uploader.upload(&roots, options).await;
+        let receivers = receivers.inspect_err(explain)?;
         for pin in lacking {
             pin.allocations = if *min == -1 {
                 Vec::new()

@@ -5,7 +5,7 @@ use std::{collections::HashMap, io, sync::Arc};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use indicatif::ProgressBar;
-use ipfs_cluster_ctl::client::{Client, EntryContent, Error, UploadEntry};
+use ipfs_cluster_ctl::client::{BulkMode, Client, EntryContent, Error, UploadEntry};
 use ipfs_cluster_ctl::files::archives::{
     Archives,
     walk::{Subtree, Walk},
@@ -38,6 +38,8 @@ pub(super) const UPLOAD_PINS_MAX: usize = 1000;
 const UPLOAD_BYTES: u64 = 256 * 1024 * 1024;
 /// Minimum size of the chunks of a request.
 const CHUNK_BYTES: usize = 128 * 1024;
+/// CID for the forecast of an upload, whose peers do not depend on an existing pin.
+const UNUSED_CID: &str = "bafkreigawlbrb5yu4bim7kwm2axk7g6barnwe5wfceir52uacugzqtycoi";
 
 /// State of a pin in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,6 +112,30 @@ impl<'a> Uploader<'a> {
             bar: progress_bar("{spinner} {msg}, {bytes} uploaded {elapsed}"),
             pins_roots: false,
         }
+    }
+
+    /// Fails if [`Self::upload`] would find no peers. Changes nothing.
+    pub(super) async fn forecast(
+        &self,
+        roots: &[Subtree],
+        options: &PinOptions,
+    ) -> Result<(), Error> {
+        if roots.is_empty() {
+            return Ok(());
+        }
+        let line = serde_json::json!({"cid": UNUSED_CID}).to_string();
+        let mode = BulkMode {
+            dry_run: true,
+            ..BulkMode::default()
+        };
+        let mut result = self.client.change_pins(line.into(), options, mode).await?;
+        result.failed.pop().map_or(Ok(()), |failed| {
+            Err(Error::Api {
+                code: failed.code,
+                message: failed.message,
+                hint: Some(failed.hint).filter(|hint| !hint.is_empty()),
+            })
+        })
     }
 
     /// Uploads those blocks of subtrees that the archives have. Returns the peers that received them.

@@ -9,6 +9,7 @@ use ipfs_cluster_protocol::{
     edit::PinEdit,
     id::PeerId,
     pin::{Holders, Pin, PinPhase, PinSpec, PinType},
+    placement::NOT_ENOUGH_PEERS,
     records::CommandError,
     rpc::{Claimant, Existing, Peers, PinIntent, WriteError},
     state::query,
@@ -41,7 +42,7 @@ impl Leader {
         let explain = format!("`ipfs-cluster-ctl pin explain {cid}`");
         Err(WriteError::Invalid(match intent.claimant {
             Claimant::Tenant(..) => Reason::new(
-                "not enough peers can store this content",
+                format!("{NOT_ENOUGH_PEERS} can store this content"),
                 format!("ask the operator to run {explain}"),
             ),
             _ if rules == own => Reason::new(
