@@ -13,6 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_ctl::client::{BulkMode, Consistency};
 use ipfs_cluster_protocol::{
@@ -234,15 +235,7 @@ impl Text for SyncReport {
         }
         if plan.other_lists > 0 {
             let others = counted(plan.other_lists, "pin");
-            let _ = writeln!(
-                text,
-                "other lists have {others} of the file{}",
-                if plan.has_claims {
-                    ", too"
-                } else {
-                    ", which the sync does not change"
-                }
-            );
+            let _ = writeln!(text, "other lists have {others} of the file, too");
         }
         if plan.other_files > 0 {
             let others = counted(plan.other_files, "pin");
@@ -277,7 +270,7 @@ impl CommandContext {
         let is_empty = wanted.is_empty();
         plan.has_claims = self.has_trash().await?;
         self.compare_pins(&mut plan, &mut wanted).await?;
-        if plan.other_lists > 0 && !plan.has_claims && !args.dry_run {
+        if plan.other_lists > 0 && !plan.has_claims {
             let text = format!(
                 "the prunes of other lists would remove {} of this one",
                 counted(plan.other_lists, "pin")
@@ -301,7 +294,7 @@ impl CommandContext {
             report.kept = of_list.kept_after_unpin(&report.plan.remove).await?;
             report.kept_count = report.kept.len() as u64;
         }
-        if report.changes() == 0 {
+        if report.changes() == 0 || args.dry_run && !self.may_forecast().await {
             self.encoding.print(&report)?;
             return Ok(ExitReason::Success);
         }
@@ -321,6 +314,16 @@ impl CommandContext {
             true => ExitReason::Success,
             false => ExitReason::ServerError,
         })
+    }
+
+    /// Returns whether the login may send a dry run to the cluster, or notes that it may not.
+    async fn may_forecast(&self) -> bool {
+        let planned = self.plan_unpins(Bytes::new()).await;
+        let is_denied = planned.is_err_and(|error| error.status() == 403);
+        if is_denied {
+            eprintln!("note: this login only reads, so the cluster has not checked the changes");
+        }
+        !is_denied
     }
 
     /// Compares the claims of the list, and then the other pins.

@@ -65,6 +65,15 @@ impl CommandNumbers {
             n,
         }
     }
+
+    /// Returns a session for a command that never enters the log. A real number would move the window past pending commands.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_forecast(&self) -> Session {
+        let n = u64::MAX / 2;
+        let sessions = self.clone();
+        CommandNumber { sessions, n }.session()
+    }
 }
 
 /// Number of a pending command.

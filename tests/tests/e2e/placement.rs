@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, http, random_bytes, random_cid, wait_until};
+use ipfs_cluster_tests::{
+    Cluster, Peer, Setup, http, random_bytes, random_cid, tenants::start_with_login, wait_until,
+};
 use serde_json::{Value, json};
 
 use crate::{add, cat, get, id, run_test};
@@ -237,6 +239,71 @@ fn dry_run_names_the_refusals_of_the_real_run() {
                 assert!(refused.contains(cause), "{flag} {arguments}: {refused}");
             }
         }
+    });
+}
+
+#[test]
+fn dry_run_checks_all_owners_of_a_line_together() {
+    run_test(async {
+        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        fs::write(dir.path().join("file"), "shared").unwrap();
+        let saved = ctl(peer, 0, &format!("folder save --replication 2 {path} f"));
+        let cid = saved.split_whitespace().nth(2).unwrap();
+        let pin = format!("pin add --no-status --replication 1 --on region=eu {cid}");
+        ctl(peer, 0, &pin);
+        ctl(peer, 0, &format!("backup {path}/pins"));
+        let setup = Setup::with_peers(2).edit_config(|n, config| {
+            config["informer"]["tags"]["tags"]["region"] = ["us", "eu"][n].into();
+        });
+        let heir = Cluster::start(setup).await;
+        until_available(&heir).await;
+        for flag in ["--dry-run ", ""] {
+            let refused = ctl(&heir.peers[0], 2, &format!("restore {flag}{path}/pins"));
+            assert!(refused.contains("region=eu cannot be met"), "{refused}");
+        }
+    });
+}
+
+#[test]
+fn dry_run_fails_in_follower_mode() {
+    run_test(async {
+        let setup = Setup::with_peers(1)
+            .edit_config(|_, config| config["cluster"]["follower_mode"] = true.into());
+        let cluster = Cluster::start(setup).await;
+        for change in ["add", "rm"] {
+            let planned = format!("pin {change} --dry-run {}", random_cid());
+            let refused = ctl(&cluster.peers[0], 2, &planned);
+            assert!(refused.contains("follower mode"), "{refused}");
+        }
+    });
+}
+
+#[test]
+fn reader_sees_the_plan_of_a_sync() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let (peer, cid) = (&cluster.peers[0], random_cid());
+        fs::write(peer.dir.join("list"), &cid).unwrap();
+        let reader = operator.token(peer, "drift --scope read");
+        for (user, is_checked) in [(&reader, false), (&operator, true)] {
+            let plan = user.ctl(peer, "pin sync --dry-run list");
+            assert!(plan.contains(&cid), "{plan}");
+            assert_eq!(!plan.contains("has not checked"), is_checked, "{plan}");
+        }
+    });
+}
+
+#[test]
+fn tenant_may_send_empty_rules() {
+    run_test(async {
+        let (cluster, operator) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        fs::create_dir(peer.dir.join("photos")).unwrap();
+        fs::write(peer.dir.join("photos/file"), "content").unwrap();
+        let tenant = operator.tenant(peer, "acme", "");
+        tenant.ctl(peer, "folder save --on= photos photos");
+        assert_eq!(tenant.ctl(peer, "cat photos/file"), "content");
     });
 }
 

@@ -44,12 +44,17 @@ impl Cluster {
     /// Waits for the latest state before a write that depends on it. Fails as that write would.
     #[doc(hidden)]
     pub async fn wait_for_current_pins(&self) -> Result<(), ClusterError> {
-        self.check_writes_enabled()?;
-        self.check_not_fenced()?;
+        self.check_accepts_writes()?;
         match self.wait_for_latest_writes().await {
             Err(ClusterError::Unavailable(_)) => Err(ClusterError::NoLeader),
             waited => waited,
         }
+    }
+
+    /// Fails if this peer refuses all writes of clients.
+    pub(super) fn check_accepts_writes(&self) -> Result<(), ClusterError> {
+        self.check_writes_enabled()?;
+        self.check_not_fenced()
     }
 
     /// Waits for the latest writes if there is a quorum. Commands that only read also work without one.

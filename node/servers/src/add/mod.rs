@@ -244,8 +244,9 @@ pub(super) fn purpose(request: &ApiRequest, params: &mut AddParams) -> Result<Pu
         (None, "", false) => Purpose::default(),
         (None, host, _) => Purpose::Site(parse_host(host).map_err(ApiError::bad_request)?),
     };
-    // Empty rules end those that a version would inherit.
-    if matches!(purpose, Purpose::Folder(..)) && query.get_all("on").next().is_some() {
+    // Empty rules end those that a version of the operator would inherit.
+    let inherits = matches!(purpose, Purpose::Folder(..)) && !request.cluster.is_limited();
+    if inherits && query.get_all("on").next().is_some() {
         let rules = params.options.metadata.entry(RULES_KEY.to_owned());
         rules.or_default();
     }

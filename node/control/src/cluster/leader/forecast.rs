@@ -105,8 +105,7 @@ impl Leader {
         spec.apply_placement().map_err(WriteError::invalid)?;
         let allocations = this.checked_holders(&intent, &spec, &known).await?;
         let command = this.command(intent.claimant, spec, allocations, &known);
-        let number = self.0.consensus.sessions().next();
-        let session = number.session();
+        let session = self.0.consensus.sessions().for_forecast();
         let entry = CommandBatch {
             time: self.0.monitor.latest_time(),
             commands: vec![SessionCommand { session, command }],

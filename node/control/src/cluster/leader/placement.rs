@@ -270,7 +270,9 @@ impl Leader {
         };
         match self.place_and_reserve(&request) {
             Ok(selected) => {
-                inner.placement_time.record(started_at);
+                if self.1 == Effect::ReservesSpace {
+                    inner.placement_time.record(started_at);
+                }
                 Ok(selected)
             }
             Err((error, mut obstacles)) => {

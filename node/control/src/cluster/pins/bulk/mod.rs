@@ -228,7 +228,10 @@ impl Cluster {
     #[doc(hidden)]
     pub async fn wait_for_bulk(&self, options: BulkOptions) -> Result<(), ClusterError> {
         match options.dry_run {
-            true => self.wait_briefly_for_writes().await,
+            true => {
+                self.check_accepts_writes()?;
+                self.wait_briefly_for_writes().await;
+            }
             false => self.wait_for_current_pins().await?,
         }
         Ok(())
@@ -477,22 +480,8 @@ impl BulkRun {
             .minimum(if_absent)
             .map(|minimum| PinIntent::new(Claimant::Operator, minimum.clone(), Existing::Raise));
         let (is_raise, exists) = (raise.is_some(), matches!(pin, KnownPin::Exists { .. }));
-        match (dry_run, &change) {
-            (true, PinChange::Unpin(cid)) => {
-                return Box::pin(Self::planned_unpin(&self.cluster, *cid)).await;
-            }
-            (true, _) => {
-                let request = match raise.or(replacement).filter(|_| *pin != KnownPin::Absent) {
-                    Some(intent) => WriteRequest::Claim(ClaimRequest::Pin(intent.into()).into()),
-                    None => change.into_write(if_absent),
-                };
-                self.cluster.forecast(request).await?;
-                return Ok(match is_raise && exists {
-                    true => ChangeEffect::Raised,
-                    false => ChangeEffect::Applied,
-                });
-            }
-            (false, _) => {}
+        if let (true, PinChange::Unpin(cid)) = (dry_run, &change) {
+            return Box::pin(Self::planned_unpin(&self.cluster, *cid)).await;
         }
         let Some(intent) = raise.or(replacement) else {
             return self.write(change.into_write(if_absent)).await;
@@ -505,7 +494,11 @@ impl BulkRun {
                 return Ok(effect);
             }
         }
-        let request = Box::pin(self.cluster.request_for(intent)).await?;
+        let request = match dry_run {
+            // The request for an older leader needs a quorum.
+            true => WriteRequest::Claim(ClaimRequest::Pin(intent.into()).into()),
+            false => Box::pin(self.cluster.request_for(intent)).await?,
+        };
         Ok(match Box::pin(self.write(request)).await? {
             ChangeEffect::Applied if is_raise => ChangeEffect::Raised,
             effect => effect,
@@ -539,12 +532,7 @@ impl BulkRun {
                 ));
             }
         };
-        let request = WriteRequest::Claim(request.into());
-        if self.options.dry_run {
-            self.cluster.forecast(request).await?;
-            return Ok(ChangeEffect::Applied);
-        }
-        self.write(request).await
+        self.write(WriteRequest::Claim(request.into())).await
     }
 
     /// Restores the missing claims of a pin, and then that of the operator.
@@ -579,19 +567,19 @@ impl BulkRun {
             let count = fitting.count().max(1);
             saved.claims = missing.drain(..count).collect();
             let request = PinChange::RestoreClaims(Box::new(saved.clone())).into_write(true);
-            match (self.options.dry_run, has_earlier_rules) {
-                (false, _) => drop(self.write(request).await?),
-                (true, false) => match self.cluster.forecast(request).await {
-                    // The write would first raise the feature level to that of claims.
-                    Err(ClusterError::NotPinned) => {
-                        let merged = PinChange::Restore(saved.pin.clone().into());
-                        self.cluster.forecast(merged.into_write(true)).await?;
-                    }
-                    forecast => forecast?,
-                },
-                // The rules of the operator, which the state still lacks, would apply.
-                (true, true) => {}
-            }
+            // In a dry run, the state lacks the other claims of the line, and maybe the level of claims.
+            let merged = || PinChange::Restore(saved.pin.clone().into()).into_write(true);
+            let is_partial = *pin == KnownPin::Absent || has_earlier_rules;
+            let request = match self.options.dry_run && is_partial {
+                true => merged(),
+                false => request,
+            };
+            match self.write(request).await {
+                Err(ClusterError::NotPinned) if self.options.dry_run => {
+                    self.write(merged()).await?
+                }
+                written => written?,
+            };
         }
         let own = own.map(|own| PinChange::Restore(Box::new(own)));
         let effect = match own {
@@ -619,6 +607,12 @@ impl BulkRun {
     ) -> Result<ChangeEffect, ClusterError> {
         if let Some(error) = self.unavailable.get() {
             return Err(error.clone());
+        }
+        if self.options.dry_run {
+            return cluster
+                .forecast(request)
+                .await
+                .map(|()| ChangeEffect::Applied);
         }
         let is_removal = request.pinned_cid().is_none();
         let is_prune = is_removal && matches!(request, WriteRequest::Claim(_));
