@@ -121,6 +121,18 @@ async fn latest_pin(peer: &Peer, cid: &str) -> serde_json::Value {
 }
 
 #[test]
+fn slow_peer_knows_the_pin_of_its_streamed_upload() {
+    with_slow_follower(async |_, slow| {
+        let file = slow.dir.join("file");
+        for content in ["first", "second", "third"] {
+            std::fs::write(&file, content).unwrap();
+            let flags = "--local --replication 1 --wait";
+            run(slow, 0, &format!("add {flags} {}", file.display()));
+        }
+    });
+}
+
+#[test]
 fn version_through_slow_peer_keeps_latest_options() {
     with_slow_follower(async |leader, slow| {
         let query = "folder=photos&replication=1&local=true&meta-owner=me";
