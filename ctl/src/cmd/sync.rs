@@ -291,12 +291,14 @@ impl CommandContext {
             report
                 .plan
                 .check_prune(is_empty && !args.allow_empty, &unread)?;
-            report.kept = of_list.kept_after_unpin(&report.plan.remove).await?;
-            report.kept_count = report.kept.len() as u64;
         }
         if report.changes() == 0 || args.dry_run && !self.may_forecast().await {
             self.encoding.print(&report)?;
             return Ok(ExitReason::Success);
+        }
+        if args.prune {
+            report.kept = of_list.kept_after_unpin(&report.plan.remove).await?;
+            report.kept_count = report.kept.len() as u64;
         }
         if !args.dry_run {
             // Standard output only contains the result.

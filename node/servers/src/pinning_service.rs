@@ -37,6 +37,7 @@ async fn list(mut request: ApiRequest) -> Result<Response, ApiError> {
         request.query.set("cid", cids.join(","));
     }
     let filter = RequestFilter::from_query(&request.query).map_err(ApiError::bad_request)?;
+    request.cluster.wait_for_own_writes().await;
     ok(&request.cluster.pin_requests(filter).await?)
 }
 
@@ -54,6 +55,7 @@ async fn replace(mut request: ApiRequest) -> Result<Response, ApiError> {
 }
 
 async fn get(request: ApiRequest) -> Result<Response, ApiError> {
+    request.cluster.wait_for_own_writes().await;
     match request.cluster.pin_request(request_key(&request)?).await {
         Err(ClusterError::NotPinned) => {
             let message = "pin not found".to_owned();

@@ -88,6 +88,7 @@ impl ApiRequest {
     /// Returns the position, or `None` if the client requests none.
     pub(crate) async fn wait_for_consistency(&self) -> Result<Option<Commit>, ApiError> {
         let consistency = read_consistency(&self.query).map_err(ApiError::bad_request)?;
+        self.cluster.wait_for_own_writes().await;
         Ok(match consistency {
             Some(at) => Some(self.cluster.wait_for_read(at, READ_TIMEOUT).await?),
             None => None,

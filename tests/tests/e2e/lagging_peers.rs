@@ -121,13 +121,27 @@ async fn latest_pin(peer: &Peer, cid: &str) -> serde_json::Value {
 }
 
 #[test]
-fn slow_peer_knows_the_pin_of_its_streamed_upload() {
-    with_slow_follower(async |_, slow| {
-        let file = slow.dir.join("file");
-        for content in ["first", "second", "third"] {
-            std::fs::write(&file, content).unwrap();
-            let flags = "--local --replication 1 --wait";
-            run(slow, 0, &format!("add {flags} {}", file.display()));
+fn follower_reads_the_writes_that_it_has_acknowledged() {
+    run_test(async {
+        let cluster = Cluster::start(patient(3)).await;
+        cluster.wait_for_voters().await;
+        let peer = &cluster.peers[(cluster.leader().await + 1) % 3];
+        let (proxy, service) = (peer.proxy_port(), peer.pinning_port());
+        // A follower applies a write only a moment after it has got the response of the leader.
+        for round in 0..200_u8 {
+            let cid = http::add(peer.rest_port(), "replication=1&local=true", &[round]).await;
+            http::ok(peer.request("GET", &format!("/allocations/{cid}")).await).unwrap();
+            for (command, status) in [("rm", 200), ("ls", 500)] {
+                let path = format!("/api/v0/pin/{command}?arg={cid}");
+                let response = http::request(proxy, "POST", &path).await.unwrap();
+                assert_eq!(response.status, status, "pin {command}");
+            }
+            let body = serde_json::json!({"cid": cid}).to_string();
+            let headers = "Content-Type: application/json\r\n";
+            let added = http::send(service, "POST", "/pins", headers, body.as_bytes()).await;
+            let added: serde_json::Value = added.unwrap().json().unwrap();
+            let path = format!("/pins/{}", added["requestid"].as_str().unwrap());
+            http::ok(http::request(service, "GET", &path).await).unwrap();
         }
     });
 }

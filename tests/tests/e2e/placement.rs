@@ -291,6 +291,11 @@ fn reader_sees_the_plan_of_a_sync() {
             assert!(plan.contains(&cid), "{plan}");
             assert_eq!(!plan.contains("has not checked"), is_checked, "{plan}");
         }
+        operator.ctl(peer, "pin sync --yes list");
+        operator.ctl(peer, &format!("pin add --no-status {cid}"));
+        fs::write(peer.dir.join("list"), random_cid()).unwrap();
+        let plan = reader.ctl(peer, "pin sync --dry-run --prune list");
+        assert!(plan.contains(&cid), "{plan}");
     });
 }
 

@@ -46,7 +46,7 @@ use ipfs_cluster_ipfs::{IpfsError, SharedIpfs};
 use ipfs_cluster_protocol::{
     api::{health::RepairReport, hint::Reason},
     command::Rejection,
-    id::{Cid, Epoch, PeerId},
+    id::{Cid, Epoch, LogIndex, PeerId},
     other_names::UnpinScope,
     placement::Rules,
     rpc::WriteError,
@@ -55,7 +55,11 @@ use ipfs_cluster_protocol::{
     units::format_count,
 };
 use ipfs_cluster_runtime::{member_watch::MemberWatch, net::Net, scratch::Scratch};
-use tokio::sync::{Notify, watch};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 
 #[doc(hidden)]
 pub use self::pins::bulk::{BulkChange, BulkDetails};
@@ -147,6 +151,8 @@ struct Inner {
     pin_count: AtomicU64,
     /// Creation time of the latest request ID in milliseconds.
     last_request_ms: AtomicU64,
+    /// Log index and time of the latest write through this peer.
+    own_write: Mutex<Option<(LogIndex, Instant)>>,
     /// Set before the servers start.
     ipfs_api: std::sync::OnceLock<crate::config::IpfsApi>,
     /// Notified when a client may have changed the mutable files or the keys of Kubo.
@@ -185,6 +191,7 @@ impl Cluster {
                 balance: balance::BalanceState::default(),
                 pin_count: AtomicU64::new(0),
                 last_request_ms: AtomicU64::new(0),
+                own_write: Mutex::default(),
                 ipfs_api: std::sync::OnceLock::new(),
                 unreplicated_changed: Notify::new(),
                 upload_counters: add::receive::UploadCounters::default(),

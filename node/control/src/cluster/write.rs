@@ -89,7 +89,21 @@ impl Cluster {
         }
         self.check_denylist(&request)?;
         let deadline = Instant::now() + self.0.settings.write_timeout;
-        self.write_until(request, deadline).await
+        let written = self.write_until(request, deadline).await?;
+        if !is_report {
+            let mut own = self.0.own_write.lock();
+            *own = (*own).max(Some((written.index, Instant::now())));
+        }
+        Ok(written)
+    }
+
+    /// Waits briefly until this peer has applied the writes that it has acknowledged. Many clients get no log index for their reads.
+    #[doc(hidden)]
+    pub async fn wait_for_own_writes(&self) {
+        let own = *self.0.own_write.lock();
+        if let Some((index, at)) = own {
+            let _ = self.0.consensus.wait_applied(index, at + BRIEF_WAIT).await;
+        }
     }
 
     fn check_denylist(&self, request: &WriteRequest) -> Result<(), ClusterError> {

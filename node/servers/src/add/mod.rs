@@ -349,15 +349,10 @@ fn stream_outputs(
     api: UploadApi,
 ) -> Response {
     let (tx, mut rx) = mpsc::channel(PENDING_OUTPUTS_MAX);
-    let cluster = target.as_ref().and_then(UploadTarget::cluster).cloned();
     let work = async move {
         let mut outputs = OutputSink::new(OutputTarget::Stream(tx.clone()), api);
-        let imported = import(target, scratch, params, &mut parts, &mut outputs, api).await;
-        match (imported, cluster) {
-            (Err(error), _) => drop(tx.send(Err(error.to_string())).await),
-            // The headers are gone, so the client has no log index for its next read.
-            (Ok(Some(commit)), Some(cluster)) => cluster.wait_for_events(commit.index).await,
-            (Ok(_), _) => {}
+        if let Err(error) = import(target, scratch, params, &mut parts, &mut outputs, api).await {
+            let _ = tx.send(Err(error.to_string())).await;
         }
     };
     let work = work.into_stream().filter_map(|()| async { None });

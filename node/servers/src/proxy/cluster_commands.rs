@@ -156,6 +156,7 @@ pub(super) async fn ls(cluster: &Cluster, request: &IpfsRequest) -> Result<Respo
         ));
     }
     let is_streamed = request.flag("stream");
+    cluster.wait_for_own_writes().await;
     if !request.arguments.is_empty() {
         return ls_some(cluster, &request.arguments, &selection, is_streamed).await;
     }

@@ -114,13 +114,20 @@ impl<'a> Uploader<'a> {
         }
     }
 
+    /// Returns the sections of those blocks of subtrees that the archives have.
+    fn chunks(&self, roots: &[Subtree]) -> impl Iterator<Item = io::Result<Bytes>> + use<> {
+        let (mut walk, archives) = (Walk::default(), self.archives.clone());
+        roots.iter().rev().for_each(|root| walk.push(*root));
+        std::iter::from_fn(move || next_chunk(&mut walk, &archives).transpose())
+    }
+
     /// Fails if [`Self::upload`] would find no peers. Changes nothing.
     pub(super) async fn forecast(
         &self,
         roots: &[Subtree],
         options: &PinOptions,
     ) -> Result<(), Error> {
-        if roots.is_empty() {
+        if self.chunks(roots).next().is_none() {
             return Ok(());
         }
         let line = serde_json::json!({"cid": UNUSED_CID}).to_string();
@@ -144,10 +151,7 @@ impl<'a> Uploader<'a> {
         roots: &[Subtree],
         options: PinOptions,
     ) -> Result<Vec<PeerId>, Error> {
-        let mut walk = Walk::default();
-        roots.iter().rev().for_each(|root| walk.push(*root));
-        let (archives, bar) = (self.archives.clone(), self.bar.clone());
-        let chunks = std::iter::from_fn(move || next_chunk(&mut walk, &archives).transpose());
+        let (chunks, bar) = (self.chunks(roots), self.bar.clone());
         let chunks =
             chunks.inspect(move |chunk| bar.inc(chunk.as_ref().map_or(0, Bytes::len) as u64));
         let mut chunks = chunks.peekable();

@@ -19,7 +19,7 @@ use std::{
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     api::edit::ReplacedPin,
-    claim::ClaimCommand,
+    claim::{Claim, ClaimCommand, Owner},
     codec,
     export::ExportedPin,
     id::{Cid, LogIndex, PinSeq},
@@ -551,6 +551,12 @@ impl BulkRun {
         });
         let mut missing = missing.await?;
         let is_changed = !missing.is_empty();
+        if self.options.dry_run && is_changed {
+            let is_partial = *pin == KnownPin::Absent || has_earlier_rules;
+            if Box::pin(self.forecast_merged(&saved, missing.clone(), is_partial)).await? {
+                missing.clear();
+            }
+        }
         if has_earlier_rules
             && !matches!(pin, KnownPin::Exists { .. })
             && let Some(own) = own.clone()
@@ -567,19 +573,7 @@ impl BulkRun {
             let count = fitting.count().max(1);
             saved.claims = missing.drain(..count).collect();
             let request = PinChange::RestoreClaims(Box::new(saved.clone())).into_write(true);
-            // In a dry run, the state lacks the other claims of the line, and maybe the level of claims.
-            let merged = || PinChange::Restore(saved.pin.clone().into()).into_write(true);
-            let is_partial = *pin == KnownPin::Absent || has_earlier_rules;
-            let request = match self.options.dry_run && is_partial {
-                true => merged(),
-                false => request,
-            };
-            match self.write(request).await {
-                Err(ClusterError::NotPinned) if self.options.dry_run => {
-                    self.write(merged()).await?
-                }
-                written => written?,
-            };
+            self.write(request).await?;
         }
         let own = own.map(|own| PinChange::Restore(Box::new(own)));
         let effect = match own {
@@ -591,6 +585,28 @@ impl BulkRun {
             ChangeEffect::Unchanged if is_changed => ChangeEffect::Applied,
             effect => effect,
         })
+    }
+
+    /// Checks the pin that all claims of a line make, because a dry run does not write the earlier ones.
+    /// Returns `false` if the state suffices to check each of them.
+    async fn forecast_merged(
+        &self,
+        saved: &SavedPin,
+        mut claims: Vec<Claim>,
+        is_partial: bool,
+    ) -> Result<bool, ClusterError> {
+        let own = (saved.operator.clone()).filter(|own| !has_expired(own, self.now));
+        claims.extend(own.map(|own| Claim::new(Owner::Operator, own)));
+        let planned = (self.cluster).read_state(move |state| query::planned_spec(state, &claims));
+        let mut merged = saved.pin.clone();
+        match planned.await? {
+            Some(_) if !is_partial => return Ok(false),
+            Some(spec) => merged.spec = spec,
+            // The write would first raise the feature level to that of claims.
+            None => {}
+        }
+        let request = PinChange::Restore(merged.into()).into_write(true);
+        self.write(request).await.map(|_| true)
     }
 
     fn write(
