@@ -397,7 +397,10 @@ impl CommandContext {
             return Ok(false);
         };
         report.applied = !dry_run;
-        report.prune &= written.failures == 0;
+        if report.prune && written.failures > 0 {
+            eprintln!("note: --prune removes nothing while a line fails");
+            report.prune = false;
+        }
         if dry_run && report.prune {
             return Ok(true);
         }

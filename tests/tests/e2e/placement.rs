@@ -151,6 +151,7 @@ fn restore_leaves_out_only_the_pins_of_a_lost_region() {
             let restore = format!("restore {flag}--replication 2 --only-name plain {copy}");
             let stopped = ctl(&heir.peers[0], 2, &restore);
             assert!(stopped.contains("--replication replaces"), "{stopped}");
+            assert_eq!(stopped.contains("1 failed"), !flag.is_empty(), "{stopped}");
             let printed = ctl(&heir.peers[0], 4, &format!("restore {flag}{copy}"));
             assert!(
                 printed.contains("no peers suit 1 pin") && printed.contains("region=us"),
@@ -158,6 +159,8 @@ fn restore_leaves_out_only_the_pins_of_a_lost_region() {
             );
         }
         assert_eq!(ctl(&heir.peers[0], 0, "cat plain/file"), "plain");
+        let (_, _, warning) = heir.peers[0].ctl(&["--timeout", "3", "ls", "us"]);
+        assert!(warning.contains("us@1 has no pin"), "{warning}");
         let refused = ctl(
             &heir.peers[0],
             2,
@@ -197,8 +200,11 @@ fn dry_run_fails_where_the_pin_would() {
             let list = peer.dir.join("list");
             fs::write(&list, random_cid()).unwrap();
             for (rule, code) in [("region=us:2", 2), ("region=us", 0)] {
-                let sync = format!("pin sync --dry-run --on {rule} {}", list.display());
-                assert_eq!(ctl(peer, code, &sync).contains("cannot be met"), code == 2);
+                let sync = format!("pin sync --dry-run --prune --on {rule} {}", list.display());
+                let planned = ctl(peer, code, &sync);
+                for text in ["cannot be met", "--prune removes nothing"] {
+                    assert_eq!(planned.contains(text), code == 2, "{planned}");
+                }
             }
         }
         let line = json!({"cid": random_cid(), "metadata": {"placement-on": ""}}).to_string();

@@ -74,10 +74,17 @@ pub(super) fn describe_versions(folder: &FolderInfo) -> String {
     )
 }
 
+/// Warns if a version may lack files or content.
 pub(in crate::cmd) fn warn_if_incomplete(name: &str, version: VersionInfo) -> VersionInfo {
     if version.incomplete {
         eprintln!(
             "warning: {name}@{} is incomplete: files were unreadable or changing, or two runs overlapped; see `ipfs-cluster-ctl folder history {name}`",
+            version.number
+        );
+    }
+    if version.unpinned && !version.denied {
+        eprintln!(
+            "warning: {name}@{} has no pin, so the cluster may lack its content; restore it from a backup",
             version.number
         );
     }

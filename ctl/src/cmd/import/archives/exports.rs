@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::TryStreamExt;
-use ipfs_cluster_ctl::client::{BulkMode, Error};
+use ipfs_cluster_ctl::client::BulkMode;
 use ipfs_cluster_ctl::files::{
     archives::walk::{Subtree, Walk},
     export::PINS,
@@ -170,6 +170,27 @@ impl PinImport<'_> {
         self.account.add_gap(count, problem, next);
     }
 
+    /// A dry run continues, and so names all pins that would fail.
+    fn stop_for_factors(
+        &mut self,
+        (min, max, ..): &Placement,
+        cause: CommandError,
+    ) -> Result<(), CommandError> {
+        let problem = format!("the restore stops at pins with the factors {min} to {max}");
+        let next = "if `ipfs-cluster-ctl overview` shows no broken peer, --replication replaces the factors";
+        if !self.job.mode.dry_run {
+            let line = format!(
+                "{problem}; {next}. Earlier pins stay, and a repetition continues with these"
+            );
+            self.uploader.bar.suspend(|| eprintln!("{line}"));
+            return Err(cause);
+        }
+        if self.account.gaps.iter().all(|gap| gap.problem != problem) {
+            self.account.add_gap(0, problem, next);
+        }
+        Ok(())
+    }
+
     fn finish(self, export: &Export) {
         drop(self.uploader);
         if let pins @ 1.. = self.incomplete.len() as u64 {
@@ -222,6 +243,9 @@ impl PinImport<'_> {
                         let lacking = batch.extract_if(.., |pin| pin.1 != Presence::Held);
                         self.leave_unplaced(&Vec::from_iter(lacking), &error);
                     }
+                    Err(error) if error.to_string().contains(NOT_ENOUGH_PEERS) => {
+                        self.stop_for_factors(&placement, error)?;
+                    }
                     uploaded => uploaded?,
                 }
                 self.account.uploaded += self.uploader.bar.position() - before;
@@ -261,21 +285,10 @@ impl PinImport<'_> {
             ..PinOptions::default()
         };
         let roots = Vec::from_iter(lacking.iter().map(|pin| Subtree::of(pin)));
-        let explain = |error: &Error| {
-            if error.to_string().contains(NOT_ENOUGH_PEERS) {
-                let line = format!(
-                    "pins have the factors {min} to {max}; if `ipfs-cluster-ctl overview` shows no broken peer, --replication replaces them. \
-                     A restore stops at these pins, and a repetition continues with them"
-                );
-                self.uploader.bar.suspend(|| eprintln!("{line}"));
-            }
-        };
         if self.job.mode.dry_run {
-            let forecast = self.uploader.forecast(&roots, &options).await;
-            return Ok(forecast.inspect_err(explain)?);
+            return Ok(self.uploader.forecast(&roots, &options).await?);
         }
-        let receivers = self.uploader.upload(&roots, options).await;
-        let receivers = receivers.inspect_err(explain)?;
+        let receivers = self.uploader.upload(&roots, options).await?;
         for pin in lacking {
             pin.allocations = if *min == -1 {
                 Vec::new()

@@ -149,7 +149,7 @@ fn other_history(key: &str, target: &str) -> Rejection {
             "the mutable files have another history here; add the saved ones with \"files import {target}\""
         ),
         false => format!(
-            "the folder has another history here, and the saved content stays pinned as {target}; \
+            "the folder has another history here, so {target} cannot become a version of it; \
              to give up all present versions for the saved ones, run \"{removal}\" and restore again"
         ),
     })
