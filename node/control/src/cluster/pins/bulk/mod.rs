@@ -6,6 +6,7 @@
 //! unless all of them are unpins.
 
 mod compare;
+mod restores;
 mod unpins;
 
 use std::{
@@ -19,26 +20,21 @@ use std::{
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::{
     api::edit::ReplacedPin,
-    claim::{Claim, ClaimCommand, Owner},
-    codec,
+    claim::ClaimCommand,
     export::ExportedPin,
     id::{Cid, LogIndex, PinSeq},
-    limits::PIN_BYTES_MAX,
     list::ListId,
     other_names::RemovedName,
     pin::{PinSpec, PinType},
     rpc::{ClaimRequest, Claimant, Existing, PinIntent, WriteRequest},
-    state::{
-        query,
-        restore::{RestoredPin, SavedPin},
-    },
+    state::restore::{RestoredPin, SavedPin},
     time::Timestamp,
 };
 use ipfs_cluster_runtime::env::wall_clock;
 use parking_lot::Mutex;
 
 use self::{
-    compare::{KnownPin, has_expired, known_pins, known_pins_of_tenant},
+    compare::{KnownPin, known_pins, known_pins_of_tenant},
     unpins::{adjacent_names, sort_unpins},
 };
 use crate::cluster::{
@@ -533,80 +529,6 @@ impl BulkRun {
             }
         };
         self.write(WriteRequest::Claim(request.into())).await
-    }
-
-    /// Restores the missing claims of a pin, and then that of the operator.
-    async fn restore(
-        &self,
-        mut saved: SavedPin,
-        pin: &KnownPin,
-    ) -> Result<ChangeEffect, ClusterError> {
-        let has_earlier_rules = saved.earlier_rules().is_some();
-        let (own, mut claims) = (saved.operator_pin(), std::mem::take(&mut saved.claims));
-        claims.retain(|claim| !has_expired(&claim.spec, self.now) && !claim.owner.is_temporary());
-        let missing = self.cluster.read_state(move |state| {
-            Ok(Vec::from_iter(
-                query::missing_claims(state, &claims)?.into_iter().cloned(),
-            ))
-        });
-        let mut missing = missing.await?;
-        let is_changed = !missing.is_empty();
-        if self.options.dry_run && is_changed {
-            let is_partial = *pin == KnownPin::Absent || has_earlier_rules;
-            if Box::pin(self.forecast_merged(&saved, missing.clone(), is_partial)).await? {
-                missing.clear();
-            }
-        }
-        if has_earlier_rules
-            && !matches!(pin, KnownPin::Exists { .. })
-            && let Some(own) = own.clone()
-        {
-            self.apply(PinChange::Restore(own.into()), None, pin)
-                .await?;
-        }
-        while !missing.is_empty() {
-            let mut bytes = 0;
-            let fitting = missing.iter().take_while(|claim| {
-                bytes += codec::encoded_len(claim);
-                bytes <= PIN_BYTES_MAX
-            });
-            let count = fitting.count().max(1);
-            saved.claims = missing.drain(..count).collect();
-            let request = PinChange::RestoreClaims(Box::new(saved.clone())).into_write(true);
-            self.write(request).await?;
-        }
-        let own = own.map(|own| PinChange::Restore(Box::new(own)));
-        let effect = match own {
-            Some(own) if self.skips(&own, pin) => self.add_names(own, pin).await?,
-            Some(own) => self.apply(own, None, pin).await?,
-            None => ChangeEffect::Unchanged,
-        };
-        Ok(match effect {
-            ChangeEffect::Unchanged if is_changed => ChangeEffect::Applied,
-            effect => effect,
-        })
-    }
-
-    /// Checks the pin that all claims of a line make, because a dry run does not write the earlier ones.
-    /// Returns `false` if the state suffices to check each of them.
-    async fn forecast_merged(
-        &self,
-        saved: &SavedPin,
-        mut claims: Vec<Claim>,
-        is_partial: bool,
-    ) -> Result<bool, ClusterError> {
-        let own = (saved.operator.clone()).filter(|own| !has_expired(own, self.now));
-        claims.extend(own.map(|own| Claim::new(Owner::Operator, own)));
-        let planned = (self.cluster).read_state(move |state| query::planned_spec(state, &claims));
-        let mut merged = saved.pin.clone();
-        match planned.await? {
-            Some(_) if !is_partial => return Ok(false),
-            Some(spec) => merged.spec = spec,
-            // The write would first raise the feature level to that of claims.
-            None => {}
-        }
-        let request = PinChange::Restore(merged.into()).into_write(true);
-        self.write(request).await.map(|_| true)
     }
 
     fn write(

@@ -1,0 +1,90 @@
+//! Restores a line of a backup that has claims.
+
+use ipfs_cluster_protocol::{
+    claim::{Claim, Owner},
+    codec,
+    limits::PIN_BYTES_MAX,
+    state::{query, restore::SavedPin},
+};
+
+use super::{
+    BulkRun, ChangeEffect, PinChange,
+    compare::{KnownPin, has_expired},
+};
+use crate::cluster::ClusterError;
+
+impl BulkRun {
+    /// Restores the missing claims of a pin, and then that of the operator.
+    pub(super) async fn restore(
+        &self,
+        mut saved: SavedPin,
+        pin: &KnownPin,
+    ) -> Result<ChangeEffect, ClusterError> {
+        let has_earlier_rules = saved.earlier_rules().is_some();
+        let (own, mut claims) = (saved.operator_pin(), std::mem::take(&mut saved.claims));
+        claims.retain(|claim| !has_expired(&claim.spec, self.now) && !claim.owner.is_temporary());
+        let missing = self.cluster.read_state(move |state| {
+            Ok(Vec::from_iter(
+                query::missing_claims(state, &claims)?.into_iter().cloned(),
+            ))
+        });
+        let mut missing = missing.await?;
+        let is_changed = !missing.is_empty();
+        if self.options.dry_run && is_changed {
+            let is_partial = *pin == KnownPin::Absent || has_earlier_rules;
+            if Box::pin(self.forecast_merged(&saved, missing.clone(), is_partial)).await? {
+                missing.clear();
+            }
+        }
+        if has_earlier_rules
+            && !matches!(pin, KnownPin::Exists { .. })
+            && let Some(own) = own.clone()
+        {
+            self.apply(PinChange::Restore(own.into()), None, pin)
+                .await?;
+        }
+        while !missing.is_empty() {
+            let mut bytes = 0;
+            let fitting = missing.iter().take_while(|claim| {
+                bytes += codec::encoded_len(claim);
+                bytes <= PIN_BYTES_MAX
+            });
+            let count = fitting.count().max(1);
+            saved.claims = missing.drain(..count).collect();
+            let request = PinChange::RestoreClaims(Box::new(saved.clone())).into_write(true);
+            self.write(request).await?;
+        }
+        let own = own.map(|own| PinChange::Restore(Box::new(own)));
+        let effect = match own {
+            Some(own) if self.skips(&own, pin) => self.add_names(own, pin).await?,
+            Some(own) => self.apply(own, None, pin).await?,
+            None => ChangeEffect::Unchanged,
+        };
+        Ok(match effect {
+            ChangeEffect::Unchanged if is_changed => ChangeEffect::Applied,
+            effect => effect,
+        })
+    }
+
+    /// Checks the pin that all claims of a line make, because a dry run does not write the earlier ones.
+    /// Returns `false` if the state suffices to check each of them.
+    async fn forecast_merged(
+        &self,
+        saved: &SavedPin,
+        mut claims: Vec<Claim>,
+        is_partial: bool,
+    ) -> Result<bool, ClusterError> {
+        let own = (saved.operator.clone()).filter(|own| !has_expired(own, self.now));
+        claims.extend(own.map(|own| Claim::new(Owner::Operator, own)));
+        let planned = (self.cluster).read_state(move |state| query::planned_spec(state, &claims));
+        let mut merged = saved.pin.clone();
+        match planned.await? {
+            Some(_) if !is_partial => return Ok(false),
+            Some(spec) => merged.spec = spec,
+            // The write would first raise the feature level to that of claims.
+            None => {}
+        }
+        let request = PinChange::Restore(merged.into()).into_write(true);
+        self.write(request).await.map(|_| true)
+    }
+}
