@@ -84,7 +84,7 @@ pub(in crate::cmd) fn warn_if_incomplete(name: &str, version: VersionInfo) -> Ve
     }
     if version.unpinned && !version.denied {
         eprintln!(
-            "warning: {name}@{} has no pin, so the cluster may lack its content; restore it from a backup",
+            "warning: {name}@{} has no pin, so the cluster may lack its content; `ipfs-cluster-ctl folder history {name}` shows the other versions",
             version.number
         );
     }

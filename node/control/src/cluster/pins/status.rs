@@ -86,6 +86,7 @@ impl Cluster {
     /// Retries a pin on the peers where it failed, lets the other holders hash their copies, and
     /// returns its status. A copy that is not hashed in time has the cause as its error.
     pub async fn recover(&self, cid: Cid, local: bool) -> Result<GlobalPinInfo, ClusterError> {
+        self.wait_for_own_writes().await;
         if local {
             self.allocation(cid).await?;
         }

@@ -154,7 +154,10 @@ impl Cluster {
         request: WriteRequest,
     ) -> Result<Written, ClusterError> {
         let removed = match &request {
-            WriteRequest::Unpin { cid } => self.seen_pin(*cid).await?.map(|seen| seen.pin),
+            WriteRequest::Unpin { cid } => {
+                self.wait_for_own_writes().await;
+                self.seen_pin(*cid).await?.map(|seen| seen.pin)
+            }
             _ => None,
         };
         let request = self.within_limits(request).await?;
