@@ -154,6 +154,7 @@ fn restore_leaves_out_only_the_pins_of_a_lost_region() {
             let stopped = ctl(&heir.peers[0], 2, &restore);
             assert!(stopped.contains("--replication replaces"), "{stopped}");
             assert_eq!(stopped.contains("1 failed"), !flag.is_empty(), "{stopped}");
+            assert!(!stopped.contains("be restored"), "{stopped}");
             let printed = ctl(&heir.peers[0], 4, &format!("restore {flag}{copy}"));
             assert!(
                 printed.contains("no peers suit 1 pin") && printed.contains("region=us"),
@@ -178,6 +179,34 @@ fn restore_leaves_out_only_the_pins_of_a_lost_region() {
         for flags in ["--replication 1 --on= ", ""] {
             ctl(&heir.peers[0], 0, &format!("folder save {flags}{path} us"));
         }
+    });
+}
+
+#[test]
+fn restore_ignores_the_rules_of_an_owner_that_it_leaves_out() {
+    run_test(async {
+        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        fs::create_dir(dir.path().join("data")).unwrap();
+        fs::write(dir.path().join("data/file"), "shared").unwrap();
+        let saved = ctl(
+            peer,
+            0,
+            &format!("folder save --replication 1 {path}/data f"),
+        );
+        let cid = saved.split_whitespace().nth(2).unwrap();
+        let flags = "--no-status --replication 1 --on region=us --name other";
+        ctl(peer, 0, &format!("pin add {flags} {cid}"));
+        ctl(peer, 0, &format!("backup --content {path}/copy"));
+        let heir = Cluster::start(Setup::with_peers(1)).await;
+        until_available(&heir).await;
+        ctl(&heir.peers[0], 4, &format!("restore --dry-run {path}/copy"));
+        ctl(
+            &heir.peers[0],
+            0,
+            &format!("restore --only-name f {path}/copy"),
+        );
+        assert_eq!(ctl(&heir.peers[0], 0, "cat f/file"), "shared");
     });
 }
 

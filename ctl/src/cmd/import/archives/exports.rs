@@ -50,7 +50,13 @@ type Placement = (i32, i32, Vec<PeerId>, Option<String>);
 
 fn placement(pin: &Pin, members: &BTreeSet<PeerId>) -> Placement {
     let preferred = pin.user_allocations.iter().flatten();
-    let rules = pin.metadata.as_ref().and_then(|keys| keys.get(RULES_KEY));
+    let mut rules = pin.metadata.as_ref().and_then(|keys| keys.get(RULES_KEY));
+    // The line may have the rules of an owner that has expired, or that is not selected.
+    if let Some(claims) = pin.claims.as_ref().filter(|all| !all.saved.is_empty()) {
+        let live = claims.saved.iter().filter(|claim| !has_ended(claim));
+        let mut own = live.filter_map(|claim| claim.metadata.get(RULES_KEY));
+        rules = rules.and_then(|rules| own.clone().find(|it| *it == rules).or(own.next()));
+    }
     (
         pin.replication_factor_min,
         pin.replication_factor_max,
@@ -63,11 +69,14 @@ pub(super) fn is_unfinished(claim: &ClaimInfo) -> bool {
     matches!(claim.owner.kind.as_str(), "upload" | "deployment")
 }
 
+fn has_ended(claim: &ClaimInfo) -> bool {
+    claim.expire_at.is_some_and(is_past)
+}
+
 /// Returns why a restore would not pin a line of a backup.
 fn left_out(pin: &Pin) -> Option<LeftOut> {
     let saved = pin.claims.as_ref().map_or(&[][..], |claims| &claims.saved);
     // Only its claim has the expiry of the root of a shard.
-    let has_ended = |claim: &ClaimInfo| claim.expire_at.is_some_and(is_past);
     if !saved.is_empty() && saved.iter().all(is_unfinished) {
         Some(LeftOut::Unfinished)
     } else if has_expired(pin) || !saved.is_empty() && saved.iter().all(has_ended) {
@@ -148,6 +157,8 @@ struct PinImport<'a> {
     families: BTreeMap<Cid, u64>,
     /// Pins whose content neither the export nor the cluster has.
     incomplete: BTreeSet<Cid>,
+    /// Whether a dry run has passed the point at which the restore stops.
+    is_stopped: bool,
 }
 
 impl PinImport<'_> {
@@ -185,13 +196,14 @@ impl PinImport<'_> {
             self.uploader.bar.suspend(|| eprintln!("{line}"));
             return Err(cause);
         }
-        if self.account.gaps.iter().all(|gap| gap.problem != problem) {
+        if !std::mem::replace(&mut self.is_stopped, true) {
             self.account.add_gap(0, problem, next);
         }
         Ok(())
     }
 
-    fn finish(self, export: &Export) {
+    /// Returns whether the restore continues with the records.
+    fn finish(self, export: &Export) -> bool {
         drop(self.uploader);
         if let pins @ 1.. = self.incomplete.len() as u64 {
             let problem = format!(
@@ -207,6 +219,7 @@ impl PinImport<'_> {
                 "note: existing pins keep their factors; change them with `ipfs-cluster-ctl pin set`"
             );
         }
+        !self.is_stopped
     }
 
     /// Returns `false` after an interruption.
@@ -359,6 +372,7 @@ impl CommandContext {
             checked: Walk::default(),
             families: families(export),
             incomplete: BTreeSet::new(),
+            is_stopped: false,
         };
         let (mut lines, mut done) = (export.backup.pins()?.peekable(), 0);
         let mut related = BTreeMap::<u64, Vec<_>>::new();
@@ -400,7 +414,7 @@ impl CommandContext {
                 return Ok(false);
             }
         }
-        import.finish(export);
+        let reaches_records = import.finish(export);
         if !export.backup.records.summary.is_latest && !part.names_cids {
             let problem = format!("{} was written without a quorum", export.dir.display());
             let next =
@@ -408,8 +422,10 @@ impl CommandContext {
             account.add_gap(0, problem, next);
         }
         // Earlier rules would reject the pins that the cluster had in spite of them.
-        self.import_records(job, export, part.folders, account)
-            .await?;
+        if reaches_records {
+            self.import_records(job, export, part.folders, account)
+                .await?;
+        }
         Ok(true)
     }
 
