@@ -450,7 +450,7 @@ pub enum ProblemCode {
     PinsUnconfirmed,
     /// The embedded IPFS node of a peer reads its packs after a start.
     StoreLoading,
-    /// The newest version of a folder of the operator may lack files, or has no pin.
+    /// A version of a folder of the operator may lack files or has no pin, and is the newest one or holds up the retention.
     FolderIncomplete,
     /// Only the Kubo node of one peer has some mutable files or keys.
     NotReplicated,

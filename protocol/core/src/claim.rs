@@ -115,6 +115,13 @@ pub struct Claim {
 }
 
 impl Claim {
+    /// Returns whether a restore brings this claim back.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_restorable(&self, now: Timestamp) -> bool {
+        !self.owner.is_temporary() && self.spec.expire_at.is_none_or(|end| end > now)
+    }
+
     /// Creates a claim that starts with its command.
     #[must_use]
     pub fn new(owner: Owner, spec: PinSpec) -> Self {

@@ -26,7 +26,7 @@ use crate::{
     causes::{Finding, Step, list},
     cluster::{
         Cluster, ClusterError, ItemStream, RequestError,
-        add::{RENEW_CLAIM, lacks_newest_claim},
+        add::{END_HOLD, RENEW_CLAIM, lacks_newest_claim},
     },
 };
 
@@ -63,11 +63,17 @@ impl Folders<'_> {
             .await
     }
 
-    /// Names the folders of the operator whose newest version is incomplete or has no pin. Tenants cannot raise its alerts.
+    /// Names the folders of the operator whose newest version is incomplete or has no pin, or whose retention waits. Tenants cannot raise its alerts.
     pub(super) async fn problem(&self) -> Result<Option<Finding>, ClusterError> {
         let folders = self.0.records::<Folder>().borrow().clone();
         if folders.is_empty() {
             return Ok(None);
+        }
+        let mut hold = None;
+        for Folder(folder) in folders.values().filter(|folder| folder.0.tenant.is_none()) {
+            if hold.is_none() {
+                hold = self.0.hold_of_retention(&folder.host).await;
+            }
         }
         let read = self.0.read_state(move |state| {
             let (mut names, mut unpinned) = (Vec::new(), Vec::new());
@@ -102,9 +108,10 @@ impl Folders<'_> {
                 list(names, "and")
             )
         });
-        let message = Vec::from_iter(texts).join("; ");
-        let step = found.map(|(.., step)| Step::write(*step)).next();
-        Ok(step.map(|step| Finding::new(message, step)))
+        let step = found.map(|(.., step)| *step).next();
+        let step = step.or(hold.as_ref().map(|_| END_HOLD));
+        let message = Vec::from_iter(texts.chain(hold)).join("; ");
+        Ok(step.map(|step| Finding::new(message, Step::write(step))))
     }
 
     pub async fn get(&self, name: &str) -> Result<FolderInfo, RequestError> {

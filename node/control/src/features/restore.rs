@@ -14,8 +14,9 @@ use ipfs_cluster_protocol::{
         hint::Reason,
         site::{parse_host, parse_target},
     },
-    claim::{ClaimCommand, Deployment},
+    claim::{ClaimCommand, Deployment, Owner},
     command::LEVEL_VERSIONS,
+    id::Cid,
     limited_token::LimitedToken,
     name::Name,
     records::{
@@ -224,7 +225,7 @@ async fn restore_one(
             check_history(cluster, saved.clone(), folders).await?;
         }
         if !dry_run {
-            Box::pin(end_stand_in(cluster, saved)).await?;
+            Box::pin(renew_claim(cluster, saved)).await?;
         }
     }
     // The pins then only count in full.
@@ -252,16 +253,26 @@ async fn restore_one(
         .await
 }
 
-/// Lets a version that the cluster still has take over the stronger claim of a backup, which would otherwise outlast it.
-async fn end_stand_in(cluster: &Cluster, saved: Version) -> Result<(), RequestError> {
+/// Returns whether a record lacks its claim on a pin. An earlier restore may have brought it back without that pin.
+pub(super) fn is_unclaimed(
+    state: &dyn StateRead,
+    root: Cid,
+    owner: &Owner,
+) -> Result<bool, StoreError> {
+    Ok(query::claim(state, &root, owner)?.is_none() && query::pin_by_cid(state, &root)?.is_some())
+}
+
+/// Gives a version that the cluster still has its claim. It takes over the stronger one of a backup, which would otherwise outlast it.
+async fn renew_claim(cluster: &Cluster, saved: Version) -> Result<(), RequestError> {
     let Some(root) = target_root(&saved.target) else {
         return Ok(());
     };
     let present = cluster.read_state(move |state| {
-        let has_stand_in = query::has_stand_in(state, saved.tenant.as_deref(), &root)?;
+        let owner = Owner::Version(saved.host.clone(), saved.number);
+        let is_due = query::has_stand_in(state, saved.tenant.as_deref(), &root)?
+            || is_unclaimed(state, root, &owner)?;
         let present = query::version(state, &saved.host, saved.number)?;
-        Ok(present
-            .filter(|it| has_stand_in && it.target == saved.target && it.tenant == saved.tenant))
+        Ok(present.filter(|it| is_due && it.target == saved.target && it.tenant == saved.tenant))
     });
     match present.await? {
         Some(version) => cluster.change::<Version>(version).await,

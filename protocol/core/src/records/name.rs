@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::{CommandError, Record, Rows};
 use crate::{
     command::{LEVEL_NAMES, Rejection},
-    id::PeerId,
+    id::{Cid, PeerId},
     limits::{IPNS_RECORD_BYTES_MAX, KEY_LABEL_BYTES_MAX, NAMES_MAX, SEALED_KEY_BYTES_MAX},
+    site::target_root,
     time::Timestamp,
 };
 
@@ -33,6 +34,13 @@ pub struct Name {
 }
 
 impl Name {
+    /// Returns the CID that the name claims if it has a pin.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn claimed_root(&self) -> Option<Cid> {
+        target_root(&self.key.as_ref().and(self.record.as_ref())?.target)
+    }
+
     /// Returns the label of the private key.
     #[must_use]
     pub fn label(&self) -> Option<&str> {

@@ -2,6 +2,7 @@
 
 mod backups;
 mod costs;
+mod holds;
 mod steps;
 
 use std::{

@@ -1,6 +1,7 @@
 //! Places pins by the tags of the peers, limits their size, and balances the peers.
 
 mod dry_runs;
+mod restores;
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
@@ -125,88 +126,6 @@ fn tenant_learns_that_other_rules_leave_one_copy() {
             saved.contains("only one peer") && !saved.contains("region"),
             "{saved}"
         );
-    });
-}
-
-#[test]
-fn restore_leaves_out_only_the_pins_of_a_lost_region() {
-    run_test(async {
-        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
-        let (peer, data) = (&cluster.peers[0], dir.path().join("data"));
-        fs::create_dir(&data).unwrap();
-        let (path, copy) = (
-            data.display(),
-            dir.path().join("copy").display().to_string(),
-        );
-        for (name, flags) in [("us", "--on region=us "), ("plain", "")] {
-            fs::write(data.join("file"), name).unwrap();
-            ctl(
-                peer,
-                0,
-                &format!("folder save {flags}--replication 1 {path} {name}"),
-            );
-        }
-        ctl(peer, 0, &format!("backup --content {copy}"));
-        let heir = Cluster::start(Setup::with_peers(1)).await;
-        until_available(&heir).await;
-        for flag in ["--dry-run ", ""] {
-            let restore = format!("restore {flag}--replication 2 --only-name plain {copy}");
-            let stopped = ctl(&heir.peers[0], 2, &restore);
-            assert!(stopped.contains("--replication replaces"), "{stopped}");
-            assert_eq!(stopped.contains("1 failed"), !flag.is_empty(), "{stopped}");
-            assert!(!stopped.contains("be restored"), "{stopped}");
-            let printed = ctl(&heir.peers[0], 4, &format!("restore {flag}{copy}"));
-            assert!(
-                printed.contains("no peers suit 1 pin") && printed.contains("region=us"),
-                "{printed}"
-            );
-        }
-        assert_eq!(ctl(&heir.peers[0], 0, "cat plain/file"), "plain");
-        let (_, _, warning) = heir.peers[0].ctl(&["--timeout", "3", "ls", "us"]);
-        assert!(warning.contains("us@1 has no pin"), "{warning}");
-        let refused = ctl(
-            &heir.peers[0],
-            2,
-            &format!("folder save --replication 1 {path} us"),
-        );
-        assert!(refused.contains("has no pin, so its copies"), "{refused}");
-        until(&heir.peers[0], "/overview", |overview| {
-            overview["problems"]
-                .to_string()
-                .contains("folder us has no pin")
-        })
-        .await;
-        for flags in ["--replication 1 --on= ", ""] {
-            ctl(&heir.peers[0], 0, &format!("folder save {flags}{path} us"));
-        }
-    });
-}
-
-#[test]
-fn restore_ignores_the_rules_of_an_owner_that_it_leaves_out() {
-    run_test(async {
-        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
-        let (peer, path) = (&cluster.peers[0], dir.path().display());
-        fs::create_dir(dir.path().join("data")).unwrap();
-        fs::write(dir.path().join("data/file"), "shared").unwrap();
-        let saved = ctl(
-            peer,
-            0,
-            &format!("folder save --replication 1 {path}/data f"),
-        );
-        let cid = saved.split_whitespace().nth(2).unwrap();
-        let flags = "--no-status --replication 1 --on region=us --name other";
-        ctl(peer, 0, &format!("pin add {flags} {cid}"));
-        ctl(peer, 0, &format!("backup --content {path}/copy"));
-        let heir = Cluster::start(Setup::with_peers(1)).await;
-        until_available(&heir).await;
-        ctl(&heir.peers[0], 4, &format!("restore --dry-run {path}/copy"));
-        ctl(
-            &heir.peers[0],
-            0,
-            &format!("restore --only-name f {path}/copy"),
-        );
-        assert_eq!(ctl(&heir.peers[0], 0, "cat f/file"), "shared");
     });
 }
 

@@ -11,16 +11,18 @@ use ipfs_cluster_ctl::files::{
 };
 use ipfs_cluster_protocol::{
     api::{
-        backup::{RecordBackup, RestoreOptions},
+        backup::{RecordBackup, RestoreOptions, SavedRecord},
         claim::ClaimInfo,
         pin::{Pin, PinOptions},
         time::Time,
     },
+    catalog::Catalog,
     export::ExportedPin,
     id::{Cid, PeerId},
-    pin::PinType,
+    pin::{PinSpec, PinType},
     placement::{NOT_ENOUGH_PEERS, RULES_KEY, UNMET_RULE},
-    records::share::Share,
+    records::{Record, share::Share},
+    state::query,
     units::format_count,
 };
 
@@ -34,6 +36,7 @@ use crate::{
         CommandContext,
         backup::{has_expired, is_past},
         bulk::{BulkAction, BulkJob, PinSource},
+        clock,
         export::scan_content,
         import::{
             account::{Account, LeftOut},
@@ -45,38 +48,62 @@ use crate::{
     output::{table::printable, units::counted},
 };
 
+/// Maximum number of printed pins for one reason why no peers suit them.
+const UNPLACED_NAMES_MAX: u64 = 100;
+
 /// Options that select the peers of a pin: factors, preferred peers and rules.
 type Placement = (i32, i32, Vec<PeerId>, Option<String>);
 
+/// Returns the options of a line without those of owners that have expired, or that are not selected.
+fn restored_spec(pin: &Pin) -> Option<PinSpec> {
+    let (claims, line) = (pin.claims.as_ref()?, pin.to_spec((-1, -1)).ok()?);
+    query::restored_spec(&line, claims.to_saved(&line).ok()?, clock::earliest())
+}
+
 fn placement(pin: &Pin, members: &BTreeSet<PeerId>) -> Placement {
     let preferred = pin.user_allocations.iter().flatten();
-    let mut rules = pin.metadata.as_ref().and_then(|keys| keys.get(RULES_KEY));
-    // The line may have the rules of an owner that has expired, or that is not selected.
-    if let Some(claims) = pin.claims.as_ref().filter(|all| !all.saved.is_empty()) {
-        let live = claims.saved.iter().filter(|claim| !has_ended(claim));
-        let mut own = live.filter_map(|claim| claim.metadata.get(RULES_KEY));
-        rules = rules.and_then(|rules| own.clone().find(|it| *it == rules).or(own.next()));
-    }
+    let ((min, max), metadata) = match restored_spec(pin) {
+        Some(spec) => (spec.replication.into(), Some(spec.metadata)),
+        None => (
+            (pin.replication_factor_min, pin.replication_factor_max),
+            pin.metadata.clone(),
+        ),
+    };
     (
-        pin.replication_factor_min,
-        pin.replication_factor_max,
+        min,
+        max,
         preferred.filter(|p| members.contains(p)).cloned().collect(),
-        rules.cloned(),
+        metadata.and_then(|mut keys| keys.remove(RULES_KEY)),
     )
+}
+
+/// Returns the next step if an upload has failed for a lack of suitable peers.
+fn step_for_peers(error: &CommandError) -> Option<&'static str> {
+    let steps = [
+        (
+            UNMET_RULE,
+            "check `ipfs-cluster-ctl overview`, give enough peers the tags of this rule, and repeat the command",
+        ),
+        (
+            NOT_ENOUGH_PEERS,
+            "check `ipfs-cluster-ctl overview`, and repeat the command with more peers or with --replication",
+        ),
+    ];
+    let text = error.to_string();
+    steps
+        .into_iter()
+        .find_map(|(cause, step)| text.contains(cause).then_some(step))
 }
 
 pub(super) fn is_unfinished(claim: &ClaimInfo) -> bool {
     matches!(claim.owner.kind.as_str(), "upload" | "deployment")
 }
 
-fn has_ended(claim: &ClaimInfo) -> bool {
-    claim.expire_at.is_some_and(is_past)
-}
-
 /// Returns why a restore would not pin a line of a backup.
 fn left_out(pin: &Pin) -> Option<LeftOut> {
     let saved = pin.claims.as_ref().map_or(&[][..], |claims| &claims.saved);
     // Only its claim has the expiry of the root of a shard.
+    let has_ended = |claim: &ClaimInfo| claim.expire_at.is_some_and(is_past);
     if !saved.is_empty() && saved.iter().all(is_unfinished) {
         Some(LeftOut::Unfinished)
     } else if has_expired(pin) || !saved.is_empty() && saved.iter().all(has_ended) {
@@ -157,8 +184,8 @@ struct PinImport<'a> {
     families: BTreeMap<Cid, u64>,
     /// Pins whose content neither the export nor the cluster has.
     incomplete: BTreeSet<Cid>,
-    /// Whether a dry run has passed the point at which the restore stops.
-    is_stopped: bool,
+    /// Number of the pins without suitable peers, by cause and next step.
+    unplaced: BTreeMap<(String, &'static str), u64>,
 }
 
 impl PinImport<'_> {
@@ -170,41 +197,42 @@ impl PinImport<'_> {
         }
     }
 
-    fn leave_unplaced(&mut self, pins: &[(ExportedPin, Presence)], cause: &CommandError) {
-        for (ExportedPin { pin, .. }, _) in pins {
-            let line = printable(&format!("no peers for: {} {}", pin.cid, pin.name));
-            self.uploader.bar.suspend(|| eprintln!("{line}"));
-        }
-        let count = pins.len() as u64;
-        let problem = format!("no peers suit {}: {cause}", counted(count, "pin"));
-        let next = "check `ipfs-cluster-ctl overview`, give enough peers the tags of this rule, and repeat the command";
-        self.account.add_gap(count, problem, next);
-    }
-
-    /// A dry run continues, and so names all pins that would fail.
-    fn stop_for_factors(
+    /// A lost region or too few peers for some pins must not keep back the others. Fails for any other error.
+    fn leave_unplaced(
         &mut self,
-        (min, max, ..): &Placement,
+        batch: &mut Vec<(ExportedPin, Presence)>,
         cause: CommandError,
     ) -> Result<(), CommandError> {
-        let problem = format!("the restore stops at pins with the factors {min} to {max}");
-        let next = "if `ipfs-cluster-ctl overview` shows no broken peer, --replication replaces the factors";
-        if !self.job.mode.dry_run {
-            let line = format!(
-                "{problem}; {next}. Earlier pins stay, and a repetition continues with these"
-            );
-            self.uploader.bar.suspend(|| eprintln!("{line}"));
+        let Some(next) = step_for_peers(&cause) else {
             return Err(cause);
+        };
+        let print = |line: String| {
+            self.uploader
+                .bar
+                .suspend(|| eprintln!("{}", printable(&line)))
+        };
+        let count = self.unplaced.entry((cause.to_string(), next)).or_default();
+        // The rest of a large backup takes hours.
+        if *count == 0 {
+            print(format!("warning: continuing without some pins: {cause}"));
         }
-        if !std::mem::replace(&mut self.is_stopped, true) {
-            self.account.add_gap(0, problem, next);
+        for (ExportedPin { pin, .. }, _) in batch.extract_if(.., |pin| pin.1 != Presence::Held) {
+            *count += 1;
+            if *count <= UNPLACED_NAMES_MAX {
+                print(format!("no peers for: {} {}", pin.cid, pin.name));
+            }
         }
         Ok(())
     }
 
-    /// Returns whether the restore continues with the records.
+    /// Returns whether no peers have suited some pins.
     fn finish(self, export: &Export) -> bool {
         drop(self.uploader);
+        let lacks_pins = !self.unplaced.is_empty();
+        for ((cause, next), count) in self.unplaced {
+            let problem = format!("no peers suit {}: {cause}", counted(count, "pin"));
+            self.account.add_gap(count, problem, next);
+        }
         if let pins @ 1.. = self.incomplete.len() as u64 {
             let problem = format!(
                 "{} lacks content of {}",
@@ -219,7 +247,7 @@ impl PinImport<'_> {
                 "note: existing pins keep their factors; change them with `ipfs-cluster-ctl pin set`"
             );
         }
-        !self.is_stopped
+        lacks_pins
     }
 
     /// Returns `false` after an interruption.
@@ -250,16 +278,8 @@ impl PinImport<'_> {
             while !pins.is_empty() {
                 let mut batch = next_upload(&mut pins);
                 let before = self.uploader.bar.position();
-                match self.upload(&placement, &mut batch).await {
-                    // A lost region must not keep back the content of the others.
-                    Err(error) if error.to_string().contains(UNMET_RULE) => {
-                        let lacking = batch.extract_if(.., |pin| pin.1 != Presence::Held);
-                        self.leave_unplaced(&Vec::from_iter(lacking), &error);
-                    }
-                    Err(error) if error.to_string().contains(NOT_ENOUGH_PEERS) => {
-                        self.stop_for_factors(&placement, error)?;
-                    }
-                    uploaded => uploaded?,
+                if let Err(error) = self.upload(&placement, &mut batch).await {
+                    self.leave_unplaced(&mut batch, error)?;
                 }
                 self.account.uploaded += self.uploader.bar.position() - before;
                 let (direct, others) = batch
@@ -372,7 +392,7 @@ impl CommandContext {
             checked: Walk::default(),
             families: families(export),
             incomplete: BTreeSet::new(),
-            is_stopped: false,
+            unplaced: BTreeMap::new(),
         };
         let (mut lines, mut done) = (export.backup.pins()?.peekable(), 0);
         let mut related = BTreeMap::<u64, Vec<_>>::new();
@@ -414,7 +434,7 @@ impl CommandContext {
                 return Ok(false);
             }
         }
-        let reaches_records = import.finish(export);
+        let lacks_pins = import.finish(export);
         if !export.backup.records.summary.is_latest && !part.names_cids {
             let problem = format!("{} was written without a quorum", export.dir.display());
             let next =
@@ -422,10 +442,8 @@ impl CommandContext {
             account.add_gap(0, problem, next);
         }
         // Earlier rules would reject the pins that the cluster had in spite of them.
-        if reaches_records {
-            self.import_records(job, export, part.folders, account)
-                .await?;
-        }
+        self.import_records(job, export, (part.folders, lacks_pins), account)
+            .await?;
         Ok(true)
     }
 
@@ -433,7 +451,7 @@ impl CommandContext {
         &self,
         job: &BulkJob,
         export: &Export,
-        folders: Option<RecordBackup>,
+        (folders, lacks_pins): (Option<RecordBackup>, bool),
         account: &mut Account,
     ) -> Result<(), CommandError> {
         if folders.as_ref().is_some_and(|it| it.records.is_empty()) {
@@ -444,6 +462,12 @@ impl CommandContext {
         let is_whole = folders.is_none();
         let records = &mut folders.unwrap_or_else(|| export.backup.records.clone());
         self.prepare_records(records)?;
+        let is_catalog = |record: &SavedRecord| record.kind == Catalog::NOUN;
+        if lacks_pins && records.records.iter().any(is_catalog) {
+            records.records.retain(|record| !is_catalog(record));
+            let problem = "catalogs wait for the missing pins, which their followers would drop";
+            account.add_gap(0, problem, "repeat the command when peers suit all pins");
+        }
         let result = self.restore_records(records, options).await?;
         let pins = export.backup.dir.join(PINS);
         if let Some(error) = result.errors.first() {

@@ -23,6 +23,11 @@ const EXPIRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of the newest versions among which an upload looks for its own.
 const LATER_VERSIONS_MAX: usize = 256;
 
+/// Maximum number of versions that the leader checks each second while older ones wait.
+const COUNTED_VERSIONS_MAX: u64 = 1000;
+
+/// Next step for a version that holds up the retention.
+pub(crate) const END_HOLD: &str = "if a restore has left it out, repeat that; otherwise, remove it with \"folder rm NAME@VERSION\"";
 /// Next step for a folder whose newest version lacks its claim.
 pub(crate) const RENEW_CLAIM: &str = "if a restore has left it out, repeat that; otherwise, save once with --replication and --on, such as --on '' for no rules";
 
@@ -65,11 +70,38 @@ pub(super) struct VersionStart {
     named_keys: Vec<String>,
 }
 
+fn lacks_claim(
+    state: &dyn StateRead,
+    key: &str,
+    number: u64,
+    target: &str,
+) -> Result<bool, StoreError> {
+    let owner = Owner::Version(key.to_owned(), number);
+    let claim = target_root(target).map(|root| query::claim(state, &root, &owner));
+    Ok(claim.transpose()?.flatten().is_none())
+}
+
 /// Returns whether the newest version of a folder lacks its claim, from which the next one would inherit.
 pub(crate) fn lacks_newest_claim(state: &dyn StateRead, folder: &Site) -> Result<bool, StoreError> {
-    let owner = Owner::Version(folder.host.clone(), folder.history.live);
-    let claim = target_root(&folder.target).map(|root| query::claim(state, &root, &owner));
-    Ok(!is_tree(&folder.host) && claim.transpose()?.flatten().is_none())
+    Ok(!is_tree(&folder.host)
+        && lacks_claim(state, &folder.host, folder.history.live, &folder.target)?)
+}
+
+/// Returns a version without its claim among those that `--keep` counts. It must not push out one with content, so none ends.
+pub(in crate::cluster) fn counted_without_claim(
+    state: &dyn StateRead,
+    folder: &Site,
+) -> Result<Option<u64>, StoreError> {
+    let Some(count) = (folder.history.retention.count).filter(|_| !is_tree(&folder.host)) else {
+        return Ok(None);
+    };
+    let limit = count.get().min(COUNTED_VERSIONS_MAX) as usize;
+    for version in query::newest_versions(state, &folder.host, u64::MAX, limit)? {
+        if lacks_claim(state, &folder.host, version.number, &version.target)? {
+            return Ok(Some(version.number));
+        }
+    }
+    Ok(None)
 }
 
 /// Upload that asks to become the next version of a folder.
@@ -264,7 +296,11 @@ impl Cluster {
             is_applied.then(|| request.differences(state)).transpose()
         };
         let warning = match self.read_state(compare).await {
-            Ok(Some(found)) => (!found.is_empty()).then(|| found.join("; ")),
+            Ok(Some(mut found)) => {
+                let hold = self.hold_of_retention(&key).await;
+                found.extend(hold.map(|hold| format!("{hold}; {END_HOLD}")));
+                (!found.is_empty()).then(|| found.join("; "))
+            }
             _ => Some(format!(
                 "this peer lags, and has not checked whether the version is complete and has its options; see `ipfs-cluster-ctl folder history {}`",
                 label(&key)
@@ -275,17 +311,28 @@ impl Cluster {
         Ok((Commit { index, epoch }, warning))
     }
 
+    fn due_folder(&self, key: &str) -> Option<Folder> {
+        let folder = self.records::<Folder>().borrow().get(key).cloned();
+        folder.filter(|folder| self.0.leader.has_due_version(folder))
+    }
+
+    /// Describes the version without a pin because of which the due ones stay.
+    pub(crate) async fn hold_of_retention(&self, key: &str) -> Option<String> {
+        let Folder(folder) = self.due_folder(key)?;
+        let found = self.read_state(move |state| counted_without_claim(state, &folder));
+        let (name, number) = (label(key), found.await.ok()??);
+        Some(format!(
+            "{name}@{number} has no pin of its own, so older versions stay in its place"
+        ))
+    }
+
     /// Ends the due versions of a folder as soon as the newest one has its copies.
     pub(crate) async fn expire_versions(&self, key: &str) {
+        if self.hold_of_retention(key).await.is_some() {
+            return;
+        }
         let (leader, deadline) = (&self.0.leader, Instant::now() + EXPIRY_TIMEOUT);
-        let due = || {
-            self.records::<Folder>()
-                .borrow()
-                .get(key)
-                .filter(|folder| leader.has_due_version(folder))
-                .cloned()
-        };
-        while let Some(folder) = due().filter(|_| Instant::now() < deadline) {
+        while let Some(folder) = self.due_folder(key).filter(|_| Instant::now() < deadline) {
             match leader.expiry_of_versions(&folder).await {
                 Some(command) => {
                     if self.change_owner(command).await.is_err() {

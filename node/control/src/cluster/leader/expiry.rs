@@ -25,7 +25,10 @@ use ipfs_cluster_runtime::env::wall_clock;
 use tokio::time::Instant;
 
 use super::Leader;
-use crate::{cluster::trash::salvage::open_rows, monitor::CLOCK_OFFSET_MAX_MS};
+use crate::{
+    cluster::{add::counted_without_claim, trash::salvage::open_rows},
+    monitor::CLOCK_OFFSET_MAX_MS,
+};
 
 /// Maximum interval between two searches for expired pins.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -187,17 +190,20 @@ impl Leader {
             .is_some_and(|at| at <= self.0.monitor.earliest_time().unwrap_or_default())
     }
 
-    /// Returns the command that ends the due versions of a folder, if the newest one has its minimum number of copies.
+    /// Returns the command that ends the due versions of a folder, if the newest one has its minimum number of copies,
+    /// and if those that take their place have pins.
     pub(crate) async fn expiry_of_versions(&self, Folder(folder): &Folder) -> Option<ClaimCommand> {
         let root = target_root(&folder.target)?;
         let owner = Owner::Version(folder.host.clone(), folder.history.live);
+        let site = folder.clone();
         let read = move |state: &dyn StateRead| {
             Ok((
                 query::pin_by_cid(state, &root)?,
                 query::claim(state, &root, &owner)?,
+                counted_without_claim(state, &site)?,
             ))
         };
-        let (Some(newest), claim) = self.read_state(read).await.ok()? else {
+        let (Some(newest), claim, None) = self.read_state(read).await.ok()? else {
             return None;
         };
         let ((tally, mut whole), down) = (

@@ -4,7 +4,9 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use ipfs_cluster_ipfs::ipns;
 use ipfs_cluster_protocol::{
     api::name::{ExportedName, parse_name},
-    name::{Name, NameKey, NameRecord, split_label},
+    claim::Owner,
+    id::PeerId,
+    name::{Name, NameChange, NameKey, NameRecord, split_label},
     records::Kind,
     state::ROW_FORMAT,
     tenant,
@@ -12,7 +14,10 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::wall_clock;
 
 use super::{Names, keys::check_label};
-use crate::cluster::{ClusterError, RequestError};
+use crate::{
+    cluster::{ClusterError, RequestError},
+    features::restore::is_unclaimed,
+};
 
 fn decode(field: &str, text: &str) -> Result<Vec<u8>, RequestError> {
     let decoded = STANDARD.decode(text);
@@ -98,11 +103,29 @@ impl Names {
             dry_run,
         );
         let changed = changed.await?;
+        if !dry_run {
+            Box::pin(self.renew_claim(name.id)).await?;
+        }
         key_result.map(|()| changed).map_err(|mut error| {
             if let RequestError::Conflict(reason) = &mut error {
                 reason.message += ", so the cluster keeps the name without its key";
             }
             error
         })
+    }
+
+    /// Lets a name claim the pin of its target, which it would otherwise do only at its next renewal.
+    async fn renew_claim(&self, id: PeerId) -> Result<(), RequestError> {
+        let Some(root) = self.table().get(&id).and_then(Name::claimed_root) else {
+            return Ok(());
+        };
+        let owner = Owner::Name(id.clone());
+        let is_due = self
+            .0
+            .read_state(move |state| is_unclaimed(state, root, &owner));
+        match is_due.await? && self.0.has_claims().await? {
+            true => self.0.change::<Name>((id, NameChange::Keep)).await,
+            false => Ok(()),
+        }
     }
 }

@@ -2,10 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
-    names::claimed_root,
-    store::{self, ClaimCounts},
-};
+use super::store::{self, ClaimCounts};
 use crate::{
     claim::{Claim, Owner},
     command::LEVEL_CLAIMS,
@@ -157,7 +154,7 @@ fn has_owner(read: &dyn StateRead, seq: PinSeq, claim: &Claim) -> Result<bool, S
         }
         Owner::Name(id) => {
             let name = rows::load(read, Table::Ipns, id.as_bytes())?;
-            expires || name.as_ref().and_then(claimed_root) == cid
+            expires || name.as_ref().and_then(crate::name::Name::claimed_root) == cid
         }
         Owner::Request(id) => query::request(read, *id)?.is_some_and(|request| request.seq == seq),
         Owner::Update(to) => rows::live_row_of_cid(read, to)?.is_some(),

@@ -13,18 +13,12 @@ use crate::{
     pin::PinSpec,
     placement::{PlacementOptions, RULES_KEY},
     records::folder::split_key,
-    site::target_root,
     state::{
         pin_commands::CommandContext,
         query, rows,
         tx::{StoreError, Table},
     },
 };
-
-/// Returns the CID that a name claims if it has a pin.
-pub(super) fn claimed_root(name: &Name) -> Option<Cid> {
-    target_root(&name.key.as_ref().and(name.record.as_ref())?.target)
-}
 
 impl CommandContext<'_> {
     pub(crate) fn name(&self, id: &PeerId) -> Result<Option<Name>, StoreError> {
@@ -37,7 +31,7 @@ impl CommandContext<'_> {
         let Some(name) = self.name(id)? else {
             return self.end_owner(&owner);
         };
-        let root = claimed_root(&name);
+        let root = name.claimed_root();
         let sequence = |name: &Name| name.record.as_ref().map(|record| record.sequence);
         let is_published = old.as_ref().and_then(sequence) != sequence(&name);
         // A renewal must not take over the factors of other owners.
@@ -53,7 +47,7 @@ impl CommandContext<'_> {
                 tenant => self.claim_pinned(owner.clone(), &cid, None, tenant)?,
             }
         }
-        let former = old.and_then(|old| claimed_root(&old).zip(old.record));
+        let former = old.and_then(|old| old.claimed_root().zip(old.record));
         if let Some((cid, record)) = former.filter(|(cid, _)| root != Some(*cid))
             && let Some(mut claim) = self.claim(&cid, &owner)?
         {

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     catalog::{Catalog, FORMER_ROOT_MS},
     claim::{Claim, Owner, TEMPORARY_CLAIM_MS},
-    command::{LEVEL_CLAIMS, LEVEL_TRASH, Rejection},
+    command::{FEATURE_LEVEL_MAX, LEVEL_CLAIMS, LEVEL_TRASH, Rejection},
     id::{Cid, PeerId, PinSeq},
     limits::PAGE_MAX,
     name::Name,
@@ -22,12 +22,13 @@ use crate::{
     request::PinRequest,
     site::Preview,
     state::{
-        StateHeader,
+        MemoryState, StateHeader,
         claims::store::{self, ClaimCounts, kind},
         rows::{self, LiveRow},
         tx::{Row, StateRead, StoreError, Table},
     },
     tenant::command_of,
+    time::Timestamp,
     time_text::Time,
     tree::is_tree,
 };
@@ -274,6 +275,16 @@ pub(crate) fn plan(
     live: Option<&(PinSeq, LiveRow)>,
     claims: &[Claim],
 ) -> Result<(ClaimCounts, Option<PinSpec>), StoreError> {
+    plan_after(read, live, live.map(|(_, row)| &row.spec), claims)
+}
+
+/// Like [`plan`]. `before` has the earlier options of the pin.
+fn plan_after(
+    read: &dyn StateRead,
+    live: Option<&(PinSeq, LiveRow)>,
+    before: Option<&PinSpec>,
+    claims: &[Claim],
+) -> Result<(ClaimCounts, Option<PinSpec>), StoreError> {
     let mut counts = ClaimCounts::of(live.map(|(_, row)| row));
     let mut oldest = match live {
         Some((seq, _)) => store::oldest(read, *seq)?,
@@ -304,7 +315,7 @@ pub(crate) fn plan(
     let oldest = oldest.map(|claim| claim.shared_spec());
     let base = counts.operator.as_ref().or(oldest.as_ref());
     let spec = base
-        .map(|base| counts.merge(read, base, live.map(|(_, row)| &row.spec)))
+        .map(|base| counts.merge(read, base, before))
         .transpose()?;
     Ok((counts, spec))
 }
@@ -319,6 +330,20 @@ pub fn planned_spec(read: &dyn StateRead, claims: &[Claim]) -> Result<Option<Pin
         }
         _ => Ok(None),
     }
+}
+
+/// Returns the options that a line of a backup gets in a new cluster. They lack those of the claims that do not return.
+#[doc(hidden)]
+#[must_use]
+pub fn restored_spec(line: &PinSpec, mut claims: Vec<Claim>, now: Timestamp) -> Option<PinSpec> {
+    claims.retain(|claim| claim.is_restorable(now));
+    let mut empty = MemoryState::default();
+    let header = StateHeader {
+        feature_level: FEATURE_LEVEL_MAX,
+        ..StateHeader::default()
+    };
+    header.save(&mut empty).ok()?;
+    plan_after(&empty, None, Some(line), &claims).ok()?.1
 }
 
 /// Returns the requests for a pin from before claims existed. They are part of the operator's claim.

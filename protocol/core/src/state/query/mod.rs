@@ -61,6 +61,7 @@ pub use unpins::{
 pub(crate) use records::sites_and_folders;
 #[doc(hidden)]
 pub use {
+    claims::restored_spec,
     folders::{replaced_versions, restored_history, version_conflict},
     records::site,
     shares::{families, newest_named, share},

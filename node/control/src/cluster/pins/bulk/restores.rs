@@ -7,10 +7,7 @@ use ipfs_cluster_protocol::{
     state::{query, restore::SavedPin},
 };
 
-use super::{
-    BulkRun, ChangeEffect, PinChange,
-    compare::{KnownPin, has_expired},
-};
+use super::{BulkRun, ChangeEffect, PinChange, compare::KnownPin};
 use crate::cluster::ClusterError;
 
 impl BulkRun {
@@ -22,7 +19,7 @@ impl BulkRun {
     ) -> Result<ChangeEffect, ClusterError> {
         let has_earlier_rules = saved.earlier_rules().is_some();
         let (own, mut claims) = (saved.operator_pin(), std::mem::take(&mut saved.claims));
-        claims.retain(|claim| !has_expired(&claim.spec, self.now) && !claim.owner.is_temporary());
+        claims.retain(|claim| claim.is_restorable(self.now));
         let missing = self.cluster.read_state(move |state| {
             Ok(Vec::from_iter(
                 query::missing_claims(state, &claims)?.into_iter().cloned(),
@@ -74,16 +71,16 @@ impl BulkRun {
         mut claims: Vec<Claim>,
         is_partial: bool,
     ) -> Result<bool, ClusterError> {
-        let own = (saved.operator.clone()).filter(|own| !has_expired(own, self.now));
-        claims.extend(own.map(|own| Claim::new(Owner::Operator, own)));
+        let own = (saved.operator.clone()).map(|own| Claim::new(Owner::Operator, own));
+        claims.extend(own.filter(|own| own.is_restorable(self.now)));
+        let (mut merged, now) = (saved.pin.clone(), self.now);
+        let alone = query::restored_spec(&merged.spec, claims.clone(), now);
         let planned = (self.cluster).read_state(move |state| query::planned_spec(state, &claims));
-        let mut merged = saved.pin.clone();
-        match planned.await? {
+        merged.spec = match planned.await? {
             Some(_) if !is_partial => return Ok(false),
-            Some(spec) => merged.spec = spec,
-            // The write would first raise the feature level to that of claims.
-            None => {}
-        }
+            // Without a plan, the write would first raise the feature level to that of claims.
+            planned => planned.or(alone).unwrap_or(merged.spec),
+        };
         let request = PinChange::Restore(merged.into()).into_write(true);
         self.write(request).await.map(|_| true)
     }

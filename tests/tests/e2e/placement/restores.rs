@@ -1,0 +1,180 @@
+//! Restores a backup to a cluster in which no peers suit some of its pins.
+
+use std::fs;
+
+use ipfs_cluster_tests::{Cluster, Setup};
+
+use super::{ctl, two_regions, until, until_available};
+use crate::run_test;
+
+#[test]
+fn restore_leaves_out_only_the_pins_of_a_lost_region() {
+    run_test(async {
+        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
+        let (peer, data) = (&cluster.peers[0], dir.path().join("data"));
+        fs::create_dir(&data).unwrap();
+        let (path, copy) = (
+            data.display(),
+            dir.path().join("copy").display().to_string(),
+        );
+        for (name, flags) in [("us", "--on region=us "), ("plain", "")] {
+            fs::write(data.join("file"), name).unwrap();
+            ctl(
+                peer,
+                0,
+                &format!("folder save {flags}--replication 1 {path} {name}"),
+            );
+        }
+        ctl(peer, 0, &format!("backup --content {copy}"));
+        let heir = Cluster::start(Setup::with_peers(1)).await;
+        until_available(&heir).await;
+        for flag in ["--dry-run ", ""] {
+            let printed = ctl(&heir.peers[0], 4, &format!("restore {flag}{copy}"));
+            assert!(
+                printed.contains("no peers suit 1 pin") && printed.contains("region=us"),
+                "{printed}"
+            );
+        }
+        assert_eq!(ctl(&heir.peers[0], 0, "cat plain/file"), "plain");
+        let (_, _, warning) = heir.peers[0].ctl(&["--timeout", "3", "ls", "us"]);
+        assert!(warning.contains("us@1 has no pin"), "{warning}");
+        let refused = ctl(
+            &heir.peers[0],
+            2,
+            &format!("folder save --replication 1 {path} us"),
+        );
+        assert!(refused.contains("has no pin, so its copies"), "{refused}");
+        until(&heir.peers[0], "/overview", |overview| {
+            overview["problems"]
+                .to_string()
+                .contains("folder us has no pin")
+        })
+        .await;
+        for flags in ["--replication 1 --on= ", ""] {
+            ctl(&heir.peers[0], 0, &format!("folder save {flags}{path} us"));
+        }
+    });
+}
+
+#[test]
+fn restore_ignores_the_placement_of_an_owner_that_it_leaves_out() {
+    run_test(async {
+        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        fs::create_dir(dir.path().join("data")).unwrap();
+        fs::write(dir.path().join("data/file"), "shared").unwrap();
+        let saved = ctl(
+            peer,
+            0,
+            &format!("folder save --replication 1 {path}/data f"),
+        );
+        let cid = saved.split_whitespace().nth(2).unwrap();
+        let flags = "--no-status --replication 2 --on region=eu --name other";
+        ctl(peer, 0, &format!("pin add {flags} {cid}"));
+        ctl(peer, 0, &format!("backup --content {path}/copy"));
+        let heir = Cluster::start(Setup::with_peers(1)).await;
+        until_available(&heir).await;
+        ctl(&heir.peers[0], 4, &format!("restore --dry-run {path}/copy"));
+        ctl(
+            &heir.peers[0],
+            0,
+            &format!("restore --only-name f {path}/copy"),
+        );
+        assert_eq!(ctl(&heir.peers[0], 0, "cat f/file"), "shared");
+    });
+}
+
+#[test]
+fn restore_leaves_out_only_the_pins_with_too_many_copies() {
+    run_test(async {
+        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        fs::create_dir(dir.path().join("data")).unwrap();
+        let save = |peer, flags: &str, name: &str, content: &str| {
+            fs::write(dir.path().join("data/file"), content).unwrap();
+            ctl(peer, 0, &format!("folder save {flags}{path}/data {name}"))
+        };
+        save(peer, "--replication 2 ", "two", "first");
+        save(peer, "", "two", "second");
+        save(peer, "--replication 1 ", "one", "other");
+        ctl(peer, 0, &format!("backup --content {path}/copy"));
+        let heir = Cluster::start(Setup::with_peers(1)).await;
+        until_available(&heir).await;
+        let new = &heir.peers[0];
+        for flag in ["--dry-run ", ""] {
+            let printed = ctl(new, 4, &format!("restore {flag}{path}/copy"));
+            assert_eq!(
+                printed.matches("no peers suit 2 pins").count(),
+                1,
+                "{printed}"
+            );
+            assert!(printed.contains("or with --replication"), "{printed}");
+        }
+        assert_eq!(ctl(new, 0, "cat one/file"), "other");
+        until(new, "/overview", |all| {
+            all["problems"].to_string().contains("two has no pin")
+        })
+        .await;
+        ctl(new, 0, &format!("restore --replication 1 {path}/copy"));
+        assert_eq!(ctl(new, 0, "cat two@1/file"), "first");
+        save(new, "--keep 1 ", "two", "third");
+        assert_eq!(ctl(new, 0, "pin ls").lines().count(), 2);
+    });
+}
+
+#[test]
+fn repeated_restore_gives_each_record_its_claim() {
+    run_test(async {
+        let (cluster, dir) = (
+            Cluster::start(Setup::with_peers(2)).await,
+            tempfile::tempdir().unwrap(),
+        );
+        until_available(&cluster).await;
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        fs::create_dir(dir.path().join("data")).unwrap();
+        let [shared, _, named] =
+            [("a", "shared"), ("b", "shared"), ("c", "named")].map(|(name, content)| {
+                fs::write(dir.path().join("data/file"), content).unwrap();
+                let saved = ctl(
+                    peer,
+                    0,
+                    &format!("folder save --replication 2 {path}/data {name}"),
+                );
+                saved.split_whitespace().nth(2).unwrap().to_owned()
+            });
+        ctl(peer, 0, "key gen blog");
+        ctl(peer, 0, &format!("name publish --key blog {named}"));
+        ctl(peer, 0, "catalog create archive --all");
+        ctl(peer, 0, &format!("backup --content {path}/copy"));
+        ctl(peer, 0, &format!("backup {path}/list"));
+        for (first, code) in [("list", 2), ("copy", 4)] {
+            let heir = Cluster::start(Setup::with_peers(1)).await;
+            until_available(&heir).await;
+            let new = &heir.peers[0];
+            fs::copy(peer.dir.join("names.key"), new.dir.join("names.key")).unwrap();
+            let has_catalog = || ctl(new, 0, "catalog ls").contains("archive");
+            let partial = ctl(new, code, &format!("restore {path}/{first}"));
+            assert_eq!(
+                partial.contains("catalogs wait"),
+                !has_catalog(),
+                "{partial}"
+            );
+            assert_eq!(has_catalog(), first == "list");
+            let again = |flags: &str| {
+                ctl(
+                    new,
+                    0,
+                    &format!("restore --replication 1 {flags}{path}/copy"),
+                )
+            };
+            again("--only-name a ");
+            again("--only-name b ");
+            ctl(new, 0, "folder rm a");
+            ctl(new, 0, &format!("pin ls {shared}"));
+            again("");
+            ctl(new, 0, "folder rm c");
+            ctl(new, 0, &format!("pin ls {named}"));
+            assert!(has_catalog());
+        }
+    });
+}
