@@ -34,7 +34,7 @@ use self::{
 };
 pub(super) use self::{
     links::place_of_backup,
-    records::{drop_unrestorable, read_records},
+    records::{drop_unrestorable, hold_back_catalogs, read_records},
 };
 use super::{
     CommandContext,
@@ -449,7 +449,13 @@ impl CommandContext {
         self.note_expired(&args.file);
         // Earlier rules would reject the pins that the cluster had in spite of them.
         let mut restored = Ok(());
-        if let Some(records) = &records {
+        if let Some(records) = &mut records {
+            if exit != ExitReason::Success
+                && !args.overwrite
+                && let Some((problem, next)) = hold_back_catalogs(records, &args.file)
+            {
+                eprintln!("warning: {problem}\nnext: {next}");
+            }
             match self.restore_all_records(records, &args).await {
                 Err(error) if is_older_peer(&error) => {
                     eprintln!("warning: the peer has an older version, and restores no tokens");

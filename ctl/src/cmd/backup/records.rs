@@ -14,6 +14,7 @@ use ipfs_cluster_protocol::{
         export,
         input::decode_file,
     },
+    catalog::Catalog,
     records::{
         Record,
         folder::{Folder, split_key},
@@ -30,7 +31,7 @@ use super::{BackupArgs, RestoreArgs, companion::Companion, former::Lists, is_str
 use crate::{
     cmd::{CommandContext, read_input},
     exit::CommandError,
-    output::table::printable,
+    output::{advice::shell_word, table::printable},
 };
 
 pub(super) const FILE: Companion = Companion {
@@ -178,6 +179,21 @@ pub(in crate::cmd) fn drop_unrestorable(backup: &mut RecordBackup) {
         let version = record.decode::<Version>();
         version.is_none_or(|version| hosts.contains(&version.host))
     });
+}
+
+/// Removes the catalogs from a restore that lacks pins. Returns the problem and the next step if there were any.
+pub(in crate::cmd) fn hold_back_catalogs(
+    backup: &mut RecordBackup,
+    pins: &Path,
+) -> Option<(&'static str, String)> {
+    let count = backup.records.len();
+    backup.records.retain(|record| record.kind != Catalog::NOUN);
+    let next = format!(
+        "restore these pins, or take the catalogs without them: `ipfs-cluster-ctl restore --overwrite {}`",
+        shell_word(pins.display())
+    );
+    let problem = "catalogs wait for the missing pins, which their followers would drop";
+    (backup.records.len() < count).then_some((problem, next))
 }
 
 /// Warns if catalogs are among the numbers of restored records. They may lack pins that only followers have.

@@ -19,6 +19,7 @@ use ipfs_cluster_protocol::{
     id::Cid,
     limited_token::LimitedToken,
     name::Name,
+    pin::PinMode,
     records::{
         Kind, Record,
         folder::{Folder, check_name, split_key},
@@ -36,7 +37,7 @@ use super::{
     names::Names,
     sites::{Sites, find_site},
 };
-use crate::cluster::{Cluster, RequestError};
+use crate::cluster::{Cluster, RequestError, add::recursive_pin};
 
 /// Number of records whose changes can share an entry of the log.
 const CONCURRENT_RECORDS_MAX: usize = 256;
@@ -254,12 +255,20 @@ async fn restore_one(
 }
 
 /// Returns whether a record lacks its claim on a pin. An earlier restore may have brought it back without that pin.
+/// The record of a tenant gets no content that only others have.
 pub(super) fn is_unclaimed(
     state: &dyn StateRead,
     root: Cid,
     owner: &Owner,
+    tenant: Option<&str>,
 ) -> Result<bool, StoreError> {
-    Ok(query::claim(state, &root, owner)?.is_none() && query::pin_by_cid(state, &root)?.is_some())
+    let paid = tenant.map(|tenant| query::tenant_claim(state, tenant, &root));
+    let own = query::claim(state, &root, owner)?;
+    Ok(own.is_none_or(|own| own.spec.mode != PinMode::Recursive)
+        && recursive_pin(state, &root)?.is_some()
+        && paid
+            .transpose()?
+            .is_none_or(|paid| paid.is_some_and(|paid| paid.spec.mode == PinMode::Recursive)))
 }
 
 /// Gives a version that the cluster still has its claim. It takes over the stronger one of a backup, which would otherwise outlast it.
@@ -270,7 +279,7 @@ async fn renew_claim(cluster: &Cluster, saved: Version) -> Result<(), RequestErr
     let present = cluster.read_state(move |state| {
         let owner = Owner::Version(saved.host.clone(), saved.number);
         let is_due = query::has_stand_in(state, saved.tenant.as_deref(), &root)?
-            || is_unclaimed(state, root, &owner)?;
+            || is_unclaimed(state, root, &owner, saved.tenant.as_deref())?;
         let present = query::version(state, &saved.host, saved.number)?;
         Ok(present.filter(|it| is_due && it.target == saved.target && it.tenant == saved.tenant))
     });

@@ -33,7 +33,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[doc(hidden)]
-pub use self::{families::Families, options::TOO_LARGE, rules::UNMET_RULE};
+pub use self::{families::Families, options::TOO_LARGE};
 pub use self::{
     obstacle::Obstacle,
     options::{MAX_SIZE_KEY, OptionError, PlacementOptions, RULES_KEY, rules_in},

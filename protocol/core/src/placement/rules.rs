@@ -9,8 +9,6 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 use super::TAG_PREFIX;
 use crate::limits::LABEL_BYTES_MAX;
 
-/// Part of the text of [`UnmetRule`], by which clients recognize it.
-pub const UNMET_RULE: &str = "cannot be met";
 /// Maximum number of rules of a pin.
 const RULES_MAX: usize = 16;
 /// Maximum number of copies that the rules of a pin reserve.
@@ -230,7 +228,7 @@ fn assign<'a>(
 
 /// Rule for which too few peers are available.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("rule {rule} {UNMET_RULE}: {available} of {needed} required peers are available")]
+#[error("rule {rule} cannot be met: {available} of {needed} required peers are available")]
 pub struct UnmetRule {
     /// One rule with a number, or all rules without one.
     rule: Rules,

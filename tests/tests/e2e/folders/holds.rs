@@ -34,7 +34,7 @@ fn version_without_a_pin_pushes_out_no_other() {
         deny(second);
         let held = save("", "4");
         assert!(
-            held.contains("f@2 has no pin of its own, so older versions stay"),
+            held.contains("f@2 has no pin, so older versions stay"),
             "{held}"
         );
         peer.wait_for_ctl(&["overview"], "f@2 has no pin").await;

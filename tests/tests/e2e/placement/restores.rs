@@ -97,6 +97,9 @@ fn restore_leaves_out_only_the_pins_with_too_many_copies() {
         save(peer, "--replication 2 ", "two", "first");
         save(peer, "", "two", "second");
         save(peer, "--replication 1 ", "one", "other");
+        let spread = save(peer, "--on region=eu:1,region=us:1 ", "spread", "far");
+        ctl(peer, 0, &format!("backup --content {path}/spread"));
+        ctl(peer, 0, "folder rm spread");
         ctl(peer, 0, &format!("backup --content {path}/copy"));
         let heir = Cluster::start(Setup::with_peers(1)).await;
         until_available(&heir).await;
@@ -119,6 +122,17 @@ fn restore_leaves_out_only_the_pins_with_too_many_copies() {
         assert_eq!(ctl(new, 0, "cat two@1/file"), "first");
         save(new, "--keep 1 ", "two", "third");
         assert_eq!(ctl(new, 0, "pin ls").lines().count(), 2);
+
+        // The rules of a pin can need more copies than the flag permits.
+        let cid = spread.split_whitespace().nth(2).unwrap();
+        for flag in ["--dry-run ", ""] {
+            let restore = format!("restore {flag}--replication 1 --only-name spread {path}/spread");
+            let printed = ctl(new, 4, &restore);
+            assert!(
+                printed.contains(&format!("no peers for: {cid}")),
+                "{printed}"
+            );
+        }
     });
 }
 
@@ -154,12 +168,10 @@ fn repeated_restore_gives_each_record_its_claim() {
             fs::copy(peer.dir.join("names.key"), new.dir.join("names.key")).unwrap();
             let has_catalog = || ctl(new, 0, "catalog ls").contains("archive");
             let partial = ctl(new, code, &format!("restore {path}/{first}"));
-            assert_eq!(
-                partial.contains("catalogs wait"),
-                !has_catalog(),
+            assert!(
+                partial.contains("catalogs wait") && !has_catalog(),
                 "{partial}"
             );
-            assert_eq!(has_catalog(), first == "list");
             let again = |flags: &str| {
                 ctl(
                     new,

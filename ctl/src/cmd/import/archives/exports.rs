@@ -11,17 +11,16 @@ use ipfs_cluster_ctl::files::{
 };
 use ipfs_cluster_protocol::{
     api::{
-        backup::{RecordBackup, RestoreOptions, SavedRecord},
+        backup::{RecordBackup, RestoreOptions},
         claim::ClaimInfo,
         pin::{Pin, PinOptions},
         time::Time,
     },
-    catalog::Catalog,
     export::ExportedPin,
     id::{Cid, PeerId},
     pin::{PinSpec, PinType},
-    placement::{NOT_ENOUGH_PEERS, RULES_KEY, UNMET_RULE},
-    records::{Record, share::Share},
+    placement::RULES_KEY,
+    records::share::Share,
     state::query,
     units::format_count,
 };
@@ -34,7 +33,7 @@ use super::{
 use crate::{
     cmd::{
         CommandContext,
-        backup::{has_expired, is_past},
+        backup::{has_expired, hold_back_catalogs, is_past},
         bulk::{BulkAction, BulkJob, PinSource},
         clock,
         export::scan_content,
@@ -75,24 +74,6 @@ fn placement(pin: &Pin, members: &BTreeSet<PeerId>) -> Placement {
         preferred.filter(|p| members.contains(p)).cloned().collect(),
         metadata.and_then(|mut keys| keys.remove(RULES_KEY)),
     )
-}
-
-/// Returns the next step if an upload has failed for a lack of suitable peers.
-fn step_for_peers(error: &CommandError) -> Option<&'static str> {
-    let steps = [
-        (
-            UNMET_RULE,
-            "check `ipfs-cluster-ctl overview`, give enough peers the tags of this rule, and repeat the command",
-        ),
-        (
-            NOT_ENOUGH_PEERS,
-            "check `ipfs-cluster-ctl overview`, and repeat the command with more peers or with --replication",
-        ),
-    ];
-    let text = error.to_string();
-    steps
-        .into_iter()
-        .find_map(|(cause, step)| text.contains(cause).then_some(step))
 }
 
 pub(super) fn is_unfinished(claim: &ClaimInfo) -> bool {
@@ -184,8 +165,8 @@ struct PinImport<'a> {
     families: BTreeMap<Cid, u64>,
     /// Pins whose content neither the export nor the cluster has.
     incomplete: BTreeSet<Cid>,
-    /// Number of the pins without suitable peers, by cause and next step.
-    unplaced: BTreeMap<(String, &'static str), u64>,
+    /// Number of the pins without suitable peers, by cause.
+    unplaced: BTreeMap<String, u64>,
 }
 
 impl PinImport<'_> {
@@ -197,21 +178,14 @@ impl PinImport<'_> {
         }
     }
 
-    /// A lost region or too few peers for some pins must not keep back the others. Fails for any other error.
-    fn leave_unplaced(
-        &mut self,
-        batch: &mut Vec<(ExportedPin, Presence)>,
-        cause: CommandError,
-    ) -> Result<(), CommandError> {
-        let Some(next) = step_for_peers(&cause) else {
-            return Err(cause);
-        };
+    /// A lost region or too few peers for some pins must not keep back the others.
+    fn leave_unplaced(&mut self, batch: &mut Vec<(ExportedPin, Presence)>, cause: &str) {
         let print = |line: String| {
             self.uploader
                 .bar
                 .suspend(|| eprintln!("{}", printable(&line)))
         };
-        let count = self.unplaced.entry((cause.to_string(), next)).or_default();
+        let count = self.unplaced.entry(cause.to_owned()).or_default();
         // The rest of a large backup takes hours.
         if *count == 0 {
             print(format!("warning: continuing without some pins: {cause}"));
@@ -222,14 +196,14 @@ impl PinImport<'_> {
                 print(format!("no peers for: {} {}", pin.cid, pin.name));
             }
         }
-        Ok(())
     }
 
-    /// Returns whether no peers have suited some pins.
+    /// Returns whether the cluster has refused some pins.
     fn finish(self, export: &Export) -> bool {
         drop(self.uploader);
-        let lacks_pins = !self.unplaced.is_empty();
-        for ((cause, next), count) in self.unplaced {
+        let lacks_pins = !self.unplaced.is_empty() || self.account.failures > 0;
+        for (cause, count) in self.unplaced {
+            let next = "check `ipfs-cluster-ctl overview`, and repeat the command with more peers, with the tags of the rule or with --replication";
             let problem = format!("no peers suit {}: {cause}", counted(count, "pin"));
             self.account.add_gap(count, problem, next);
         }
@@ -278,8 +252,8 @@ impl PinImport<'_> {
             while !pins.is_empty() {
                 let mut batch = next_upload(&mut pins);
                 let before = self.uploader.bar.position();
-                if let Err(error) = self.upload(&placement, &mut batch).await {
-                    self.leave_unplaced(&mut batch, error)?;
+                if let Some(cause) = self.upload(&placement, &mut batch).await? {
+                    self.leave_unplaced(&mut batch, &cause);
                 }
                 self.account.uploaded += self.uploader.bar.position() - before;
                 let (direct, others) = batch
@@ -297,11 +271,12 @@ impl PinImport<'_> {
     }
 
     /// Uploads the content that the cluster lacks, and allocates the pins to the peers that got it.
+    /// Returns the cause if no peers suit them.
     async fn upload(
         &self,
         (min, max, preferred, rules): &Placement,
         pins: &mut [(ExportedPin, Presence)],
-    ) -> Result<(), CommandError> {
+    ) -> Result<Option<String>, CommandError> {
         // The shards of a sharded pin bring its blocks.
         let lacking = pins.iter_mut().filter(|(exported, presence)| {
             *presence != Presence::Held && exported.pin.pin_type != PinType::Meta
@@ -321,7 +296,18 @@ impl PinImport<'_> {
         if self.job.mode.dry_run {
             return Ok(self.uploader.forecast(&roots, &options).await?);
         }
-        let receivers = self.uploader.upload(&roots, options).await?;
+        let receivers = match self.uploader.upload(&roots, options.clone()).await {
+            Ok(receivers) => receivers,
+            Err(error) => {
+                let cause = self
+                    .uploader
+                    .forecast(&roots, &options)
+                    .await
+                    .ok()
+                    .flatten();
+                return Ok(Some(cause.ok_or(error)?));
+            }
+        };
         for pin in lacking {
             pin.allocations = if *min == -1 {
                 Vec::new()
@@ -329,7 +315,7 @@ impl PinImport<'_> {
                 receivers.clone()
             };
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Returns `false` after an interruption.
@@ -462,14 +448,11 @@ impl CommandContext {
         let is_whole = folders.is_none();
         let records = &mut folders.unwrap_or_else(|| export.backup.records.clone());
         self.prepare_records(records)?;
-        let is_catalog = |record: &SavedRecord| record.kind == Catalog::NOUN;
-        if lacks_pins && records.records.iter().any(is_catalog) {
-            records.records.retain(|record| !is_catalog(record));
-            let problem = "catalogs wait for the missing pins, which their followers would drop";
-            account.add_gap(0, problem, "repeat the command when peers suit all pins");
+        let pins = export.backup.dir.join(PINS);
+        if lacks_pins && let Some((problem, next)) = hold_back_catalogs(records, &pins) {
+            account.add_gap(0, problem, next);
         }
         let result = self.restore_records(records, options).await?;
-        let pins = export.backup.dir.join(PINS);
         if let Some(error) = result.errors.first() {
             let records = counted(result.errors.len() as u64, "record");
             let problem = format!("the cluster has rejected {records}: {error}");

@@ -121,28 +121,37 @@ impl<'a> Uploader<'a> {
         std::iter::from_fn(move || next_chunk(&mut walk, &archives).transpose())
     }
 
-    /// Fails if [`Self::upload`] would find no peers. Changes nothing.
+    /// Returns the cause if [`Self::upload`] would find no peers. Changes nothing.
     pub(super) async fn forecast(
         &self,
         roots: &[Subtree],
         options: &PinOptions,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<String>, Error> {
         if self.chunks(roots).next().is_none() {
-            return Ok(());
+            return Ok(None);
         }
         let line = serde_json::json!({"cid": UNUSED_CID}).to_string();
         let mode = BulkMode {
             dry_run: true,
             ..BulkMode::default()
         };
-        let mut result = self.client.change_pins(line.into(), options, mode).await?;
-        result.failed.pop().map_or(Ok(()), |failed| {
+        let planned = self.client.change_pins(line.into(), options, mode).await;
+        let (code, message) = match planned.map(|mut result| result.failed.pop()) {
+            Ok(None) => return Ok(None),
+            Ok(Some(line)) => (line.code, line.message),
             Err(Error::Api {
-                code: failed.code,
-                message: failed.message,
-                hint: Some(failed.hint).filter(|hint| !hint.is_empty()),
-            })
-        })
+                code: 400, message, ..
+            }) => (400, message),
+            Err(error) => return Err(error),
+        };
+        match code {
+            400 => Ok(Some(message)),
+            _ => Err(Error::Api {
+                code,
+                message,
+                hint: None,
+            }),
+        }
     }
 
     /// Uploads those blocks of subtrees that the archives have. Returns the peers that received them.

@@ -47,8 +47,8 @@ pub(super) use self::copies::AWAITED_COPIES_MAX;
 pub use self::copies::SingleCopy;
 #[doc(hidden)]
 pub use self::start::Purpose;
-pub(super) use self::versions::counted_without_claim;
-pub(crate) use self::versions::{END_HOLD, RENEW_CLAIM, lacks_newest_claim};
+pub(super) use self::versions::counted_without_pin;
+pub(crate) use self::versions::{END_HOLD, RENEW_CLAIM, lacks_newest_claim, recursive_pin};
 use self::{
     copies::{CopyCheck, is_selected},
     destination::{Destination, StoredCopy},

@@ -5,7 +5,8 @@ use std::time::Duration;
 use ipfs_cluster_protocol::{
     api::{add::AddParams, hint::Reason},
     claim::{ClaimCommand, Deployment, Owner},
-    pin::{PinSpec, Replication},
+    id::Cid,
+    pin::{Pin, PinMode, PinSpec, Replication},
     placement::{MAX_SIZE_KEY, RULES_KEY, rules_in},
     records::folder::{Folder, VersionOptions, label},
     rpc::ClaimRequest,
@@ -70,25 +71,20 @@ pub(super) struct VersionStart {
     named_keys: Vec<String>,
 }
 
-fn lacks_claim(
-    state: &dyn StateRead,
-    key: &str,
-    number: u64,
-    target: &str,
-) -> Result<bool, StoreError> {
-    let owner = Owner::Version(key.to_owned(), number);
-    let claim = target_root(target).map(|root| query::claim(state, &root, &owner));
-    Ok(claim.transpose()?.flatten().is_none())
-}
-
 /// Returns whether the newest version of a folder lacks its claim, from which the next one would inherit.
 pub(crate) fn lacks_newest_claim(state: &dyn StateRead, folder: &Site) -> Result<bool, StoreError> {
-    Ok(!is_tree(&folder.host)
-        && lacks_claim(state, &folder.host, folder.history.live, &folder.target)?)
+    let owner = Owner::Version(folder.host.clone(), folder.history.live);
+    let claim = target_root(&folder.target).map(|root| query::claim(state, &root, &owner));
+    Ok(!is_tree(&folder.host) && claim.transpose()?.flatten().is_none())
 }
 
-/// Returns a version without its claim among those that `--keep` counts. It must not push out one with content, so none ends.
-pub(in crate::cluster) fn counted_without_claim(
+/// Returns the pin of a root if it keeps all content below the root.
+pub(crate) fn recursive_pin(state: &dyn StateRead, root: &Cid) -> Result<Option<Pin>, StoreError> {
+    Ok(query::pin_by_cid(state, root)?.filter(|pin| pin.spec.mode == PinMode::Recursive))
+}
+
+/// Returns a version without a pin among those that `--keep` counts. It must not push out one with content, so none ends.
+pub(in crate::cluster) fn counted_without_pin(
     state: &dyn StateRead,
     folder: &Site,
 ) -> Result<Option<u64>, StoreError> {
@@ -97,7 +93,9 @@ pub(in crate::cluster) fn counted_without_claim(
     };
     let limit = count.get().min(COUNTED_VERSIONS_MAX) as usize;
     for version in query::newest_versions(state, &folder.host, u64::MAX, limit)? {
-        if lacks_claim(state, &folder.host, version.number, &version.target)? {
+        if let Some(root) = target_root(&version.target)
+            && recursive_pin(state, &root)?.is_none()
+        {
             return Ok(Some(version.number));
         }
     }
@@ -319,10 +317,10 @@ impl Cluster {
     /// Describes the version without a pin because of which the due ones stay.
     pub(crate) async fn hold_of_retention(&self, key: &str) -> Option<String> {
         let Folder(folder) = self.due_folder(key)?;
-        let found = self.read_state(move |state| counted_without_claim(state, &folder));
+        let found = self.read_state(move |state| counted_without_pin(state, &folder));
         let (name, number) = (label(key), found.await.ok()??);
         Some(format!(
-            "{name}@{number} has no pin of its own, so older versions stay in its place"
+            "{name}@{number} has no pin, so older versions stay in its place"
         ))
     }
 

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 use super::Leader;
 use crate::{
-    cluster::{add::counted_without_claim, trash::salvage::open_rows},
+    cluster::{add::counted_without_pin, trash::salvage::open_rows},
     monitor::CLOCK_OFFSET_MAX_MS,
 };
 
@@ -200,7 +200,7 @@ impl Leader {
             Ok((
                 query::pin_by_cid(state, &root)?,
                 query::claim(state, &root, &owner)?,
-                counted_without_claim(state, &site)?,
+                counted_without_pin(state, &site)?,
             ))
         };
         let (Some(newest), claim, None) = self.read_state(read).await.ok()? else {

@@ -116,13 +116,13 @@ impl Names {
 
     /// Lets a name claim the pin of its target, which it would otherwise do only at its next renewal.
     async fn renew_claim(&self, id: PeerId) -> Result<(), RequestError> {
-        let Some(root) = self.table().get(&id).and_then(Name::claimed_root) else {
+        let Some(name) = self.table().get(&id).cloned() else {
             return Ok(());
         };
-        let owner = Owner::Name(id.clone());
-        let is_due = self
-            .0
-            .read_state(move |state| is_unclaimed(state, root, &owner));
+        let is_due = self.0.read_state(move |state| match name.claimed_root() {
+            Some(root) => is_unclaimed(state, root, &Owner::Name(name.id.clone()), name.tenant()),
+            None => Ok(false),
+        });
         match is_due.await? && self.0.has_claims().await? {
             true => self.0.change::<Name>((id, NameChange::Keep)).await,
             false => Ok(()),
