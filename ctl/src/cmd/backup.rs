@@ -451,8 +451,7 @@ impl CommandContext {
         let mut restored = Ok(());
         if let Some(records) = &mut records {
             if exit != ExitReason::Success
-                && !args.overwrite
-                && let Some((problem, next)) = hold_back_catalogs(records, &args.file)
+                && let Some((problem, next)) = hold_back_catalogs(records)
             {
                 eprintln!("warning: {problem}\nnext: {next}");
             }

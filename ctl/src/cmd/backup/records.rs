@@ -31,7 +31,7 @@ use super::{BackupArgs, RestoreArgs, companion::Companion, former::Lists, is_str
 use crate::{
     cmd::{CommandContext, read_input},
     exit::CommandError,
-    output::{advice::shell_word, table::printable},
+    output::table::printable,
 };
 
 pub(super) const FILE: Companion = Companion {
@@ -184,14 +184,10 @@ pub(in crate::cmd) fn drop_unrestorable(backup: &mut RecordBackup) {
 /// Removes the catalogs from a restore that lacks pins. Returns the problem and the next step if there were any.
 pub(in crate::cmd) fn hold_back_catalogs(
     backup: &mut RecordBackup,
-    pins: &Path,
-) -> Option<(&'static str, String)> {
+) -> Option<(&'static str, &'static str)> {
     let count = backup.records.len();
     backup.records.retain(|record| record.kind != Catalog::NOUN);
-    let next = format!(
-        "restore these pins, or take the catalogs without them: `ipfs-cluster-ctl restore --overwrite {}`",
-        shell_word(pins.display())
-    );
+    let next = "restore these pins, or publish without them: `ipfs-cluster-ctl catalog create` with the former name keeps the address";
     let problem = "catalogs wait for the missing pins, which their followers would drop";
     (backup.records.len() < count).then_some((problem, next))
 }

@@ -36,8 +36,9 @@ use ipfs_cluster_protocol::{
 use super::{
     names::Names,
     sites::{Sites, find_site},
+    targets::recursive_pin,
 };
-use crate::cluster::{Cluster, RequestError, add::recursive_pin};
+use crate::cluster::{Cluster, RequestError};
 
 /// Number of records whose changes can share an entry of the log.
 const CONCURRENT_RECORDS_MAX: usize = 256;
@@ -266,9 +267,7 @@ pub(super) fn is_unclaimed(
     let own = query::claim(state, &root, owner)?;
     Ok(own.is_none_or(|own| own.spec.mode != PinMode::Recursive)
         && recursive_pin(state, &root)?.is_some()
-        && paid
-            .transpose()?
-            .is_none_or(|paid| paid.is_some_and(|paid| paid.spec.mode == PinMode::Recursive)))
+        && paid.transpose()?.is_none_or(|paid| paid.is_some()))
 }
 
 /// Gives a version that the cluster still has its claim. It takes over the stronger one of a backup, which would otherwise outlast it.

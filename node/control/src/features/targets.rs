@@ -13,9 +13,9 @@ use ipfs_cluster_protocol::{
     command::LEVEL_CLAIMS,
     id::{Cid, PeerId, PinSeq, Rev},
     name::Name,
-    pin::PinMode,
+    pin::{Pin, PinMode},
     site::{Site, target_root},
-    state::{StateHeader, StateRead, StoreError, trash::has_row},
+    state::{StateHeader, StateRead, StoreError, query, trash::has_row},
 };
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     causes::{Finding, Step},
-    cluster::{Cluster, ClusterError, RequestError, add::recursive_pin, tenants::leaves_root},
+    cluster::{Cluster, ClusterError, RequestError, tenants::leaves_root},
 };
 
 /// Time within which the IPFS node has to find a new target, and to read its `_redirects`.
@@ -74,6 +74,11 @@ fn examine(state: &dyn StateRead, roots: &[Cid]) -> Result<Vec<(Cid, Examined)>,
 /// Roots of websites and names, and their pins, with the examined revision of the state.
 #[derive(Debug, Default)]
 pub(super) struct ExaminedRoots(Mutex<(Rev, BTreeMap<Cid, Examined>)>);
+
+/// Returns the pin of a root if it keeps all content below the root.
+pub(super) fn recursive_pin(state: &dyn StateRead, root: &Cid) -> Result<Option<Pin>, StoreError> {
+    Ok(query::pin_by_cid(state, root)?.filter(|pin| pin.spec.mode == PinMode::Recursive))
+}
 
 fn refused(target: &str, cause: &str, hint: &str) -> RequestError {
     RequestError::Conflict(Reason::new(format!("cannot serve {target}: {cause}"), hint))

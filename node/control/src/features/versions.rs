@@ -7,8 +7,8 @@ use ipfs_cluster_protocol::{
     state::{StateRead, StoreError, query},
 };
 
-use super::targets::Targets;
-use crate::cluster::{Cluster, ClusterError, add::recursive_pin};
+use super::targets::{Targets, recursive_pin};
+use crate::cluster::{Cluster, ClusterError};
 
 /// Returns up to `limit` versions with numbers below `before`, the newest first.
 pub(super) async fn page(

@@ -22,23 +22,26 @@ fn version_without_a_pin_pushes_out_no_other() {
                 &format!("folder save {flags}{} f", dir.path().display()),
             )
         };
-        let deny = |saved: String| {
-            let cid = saved.split_whitespace().nth(2).unwrap();
-            run(peer, 0, &format!("deny add --unpin {cid}"));
-        };
         let is_readable = |n: &u8| peer.ctl(&["cat", &format!("f@{n}/file")]).0 == 0;
         let numbers = || Vec::from_iter((1..=5).filter(is_readable));
         save("--keep 3 ", "1");
         let second = save("", "2");
         save("", "3");
-        deny(second);
+        let cid = second.split_whitespace().nth(2).unwrap();
+        run(peer, 0, &format!("deny add --unpin {cid}"));
         let held = save("", "4");
         assert!(
-            held.contains("f@2 has no pin, so older versions stay"),
+            held.contains("f@2 has no pin of its own, so older versions stay"),
             "{held}"
         );
         peer.wait_for_ctl(&["overview"], "f@2 has no pin").await;
         assert_eq!(numbers(), [1, 3, 4]);
+
+        // The pin of another owner can end at any time.
+        run(peer, 0, &format!("deny rm {cid}"));
+        run(peer, 0, &format!("pin add --no-status {cid}"));
+        run(peer, 0, "folder set --keep 3 f");
+        assert!(is_readable(&1));
 
         // The count has passed the version.
         assert!(!save("", "5").contains("has no pin"));

@@ -449,7 +449,7 @@ impl CommandContext {
         let records = &mut folders.unwrap_or_else(|| export.backup.records.clone());
         self.prepare_records(records)?;
         let pins = export.backup.dir.join(PINS);
-        if lacks_pins && let Some((problem, next)) = hold_back_catalogs(records, &pins) {
+        if lacks_pins && let Some((problem, next)) = hold_back_catalogs(records) {
             account.add_gap(0, problem, next);
         }
         let result = self.restore_records(records, options).await?;

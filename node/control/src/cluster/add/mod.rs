@@ -48,7 +48,7 @@ pub use self::copies::SingleCopy;
 #[doc(hidden)]
 pub use self::start::Purpose;
 pub(super) use self::versions::counted_without_pin;
-pub(crate) use self::versions::{END_HOLD, RENEW_CLAIM, lacks_newest_claim, recursive_pin};
+pub(crate) use self::versions::{END_HOLD, RENEW_CLAIM, lacks_newest_claim};
 use self::{
     copies::{CopyCheck, is_selected},
     destination::{Destination, StoredCopy},

@@ -5,8 +5,7 @@ use std::time::Duration;
 use ipfs_cluster_protocol::{
     api::{add::AddParams, hint::Reason},
     claim::{ClaimCommand, Deployment, Owner},
-    id::Cid,
-    pin::{Pin, PinMode, PinSpec, Replication},
+    pin::{PinMode, PinSpec, Replication},
     placement::{MAX_SIZE_KEY, RULES_KEY, rules_in},
     records::folder::{Folder, VersionOptions, label},
     rpc::ClaimRequest,
@@ -78,12 +77,8 @@ pub(crate) fn lacks_newest_claim(state: &dyn StateRead, folder: &Site) -> Result
     Ok(!is_tree(&folder.host) && claim.transpose()?.flatten().is_none())
 }
 
-/// Returns the pin of a root if it keeps all content below the root.
-pub(crate) fn recursive_pin(state: &dyn StateRead, root: &Cid) -> Result<Option<Pin>, StoreError> {
-    Ok(query::pin_by_cid(state, root)?.filter(|pin| pin.spec.mode == PinMode::Recursive))
-}
-
 /// Returns a version without a pin among those that `--keep` counts. It must not push out one with content, so none ends.
+/// The pin of another owner does not suffice, because it can end or lack the content.
 pub(in crate::cluster) fn counted_without_pin(
     state: &dyn StateRead,
     folder: &Site,
@@ -94,7 +89,8 @@ pub(in crate::cluster) fn counted_without_pin(
     let limit = count.get().min(COUNTED_VERSIONS_MAX) as usize;
     for version in query::newest_versions(state, &folder.host, u64::MAX, limit)? {
         if let Some(root) = target_root(&version.target)
-            && recursive_pin(state, &root)?.is_none()
+            && query::claim(state, &root, &Owner::Version(version.host, version.number))?
+                .is_none_or(|claim| claim.spec.mode != PinMode::Recursive)
         {
             return Ok(Some(version.number));
         }
@@ -320,7 +316,7 @@ impl Cluster {
         let found = self.read_state(move |state| counted_without_pin(state, &folder));
         let (name, number) = (label(key), found.await.ok()??);
         Some(format!(
-            "{name}@{number} has no pin, so older versions stay in its place"
+            "{name}@{number} has no pin of its own, so older versions stay in its place"
         ))
     }
 
