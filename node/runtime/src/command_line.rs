@@ -93,7 +93,8 @@ pub fn normalize_go_flags(
 /// Returns the flag of a command with this name, which has no dashes.
 fn find_flag<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
     command.get_arguments().find(|arg| {
-        let long = arg.get_long_and_visible_aliases().unwrap_or_default();
+        let mut long = arg.get_all_aliases().unwrap_or_default();
+        long.extend(arg.get_long());
         let short = arg.get_short_and_visible_aliases().unwrap_or_default();
         long.contains(&name) || short.iter().any(|short| name.chars().eq([*short]))
     })

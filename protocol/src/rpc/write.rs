@@ -446,6 +446,11 @@ impl From<Rejection> for WriteError {
                 rejection,
                 "stop the peer to end this cluster; its state stays on disk",
             )),
+            // The message is that of Go IPFS Cluster, and its unpin would give up the content.
+            Rejection::TypeMismatch { .. } => Self::Invalid(Reason::new(
+                rejection,
+                "to change the existing pin without an unpin, use `ipfs-cluster-ctl pin set`",
+            )),
             Rejection::LimitExceeded(_)
             | Rejection::TokenExists(_)
             | Rejection::UnknownToken(_)

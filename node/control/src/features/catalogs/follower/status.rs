@@ -191,7 +191,7 @@ impl FollowStatus {
         let lost = self.lost_until.map(|until| {
             format!(
                 "a rebuild of the cluster may have lost {}, which this follower keeps until {}; \
-                 offer the operator the result of `follow --export DIR`",
+                 offer the operator the result of `follow --backup DIR`",
                 counted(self.pins.lost, "pin"),
                 Time::from(until).whole_seconds()
             )
