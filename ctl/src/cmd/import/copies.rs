@@ -1,7 +1,7 @@
 //! Checks which of the imported pins have their copies, and retries the others.
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     time::{Duration, Instant},
 };
 
@@ -11,7 +11,7 @@ use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{
         copies::{CopiesGoal, CopiesState, PinCopies},
-        overview::ProblemCode,
+        overview::{ProblemCode, Severity},
     },
     id::Cid,
 };
@@ -35,6 +35,17 @@ pub(super) const CONCURRENT_HASH_QUERIES: usize = 6;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of pins in [`Copies::not_found`].
 const LISTED_PINS_MAX: usize = 10_000;
+/// Problems that can keep a pin from getting its copies without an error of that pin.
+const OBSTACLES: [ProblemCode; 8] = [
+    ProblemCode::PeerDown,
+    ProblemCode::QuorumLost,
+    ProblemCode::NoTarget,
+    ProblemCode::RepairPaused,
+    ProblemCode::IpfsUnreachable,
+    ProblemCode::IpfsUnwritable,
+    ProblemCode::SharedStore,
+    ProblemCode::QueueStalled,
+];
 
 /// Numbers of pins by the state of their copies.
 #[derive(Debug, Default, Serialize)]
@@ -112,7 +123,7 @@ impl CommandContext {
         // Peers forget their hashes after an hour, so a second request would read a large import again.
         let mut unhashed = HashSet::from_iter(all.iter().filter(|_| for_verdict).map(|cid| &**cid));
 
-        let (mut retried, mut has_named_cause) = (for_verdict.then(HashSet::new), false);
+        let (mut retried, mut named) = (for_verdict.then(HashSet::new), BTreeSet::new());
         loop {
             let started_at = Instant::now();
             let is_whole = open.len() == all.len();
@@ -138,31 +149,27 @@ impl CommandContext {
                 }
                 return Ok(copies);
             }
-            if !has_named_cause {
-                has_named_cause = self.name_stopped_peers(&bar).await;
-            }
+            self.name_obstacles(&bar, &mut named).await;
             // A check of many pins takes longer, and should not keep the cluster busy.
             sleep(CHECK_INTERVAL.max(started_at.elapsed())).await;
         }
     }
 
-    /// Tells that the wait may last until a peer returns. Returns whether a peer is down.
-    async fn name_stopped_peers(&self, bar: &ProgressBar) -> bool {
+    /// Tells that the wait may last until the operator acts, once for each kind of problem.
+    async fn name_obstacles(&self, bar: &ProgressBar, named: &mut BTreeSet<ProblemCode>) {
         // Tenants get no overview.
-        let problems = self
-            .client
-            .overview()
-            .await
-            .map(|overview| overview.problems);
-        let mut problems = problems.into_iter().flatten();
-        let down = problems.find(|problem| problem.code == ProblemCode::PeerDown);
-        down.inspect(|down| {
-            let [cause, next] = [&down.message, &down.hint].map(|text| printable(text));
-            bar.suspend(|| {
-                eprintln!("note: this command waits for all copies, and {cause}\nnext: {next}")
-            });
-        })
-        .is_some()
+        let overview = self.client.overview().await;
+        for problem in overview.into_iter().flat_map(|overview| overview.problems) {
+            if problem.severity != Severity::Info
+                && OBSTACLES.contains(&problem.code)
+                && named.insert(problem.code)
+            {
+                let [cause, next] = [&problem.message, &problem.hint].map(|text| printable(text));
+                bar.suspend(|| {
+                    eprintln!("note: this command waits for all copies, and {cause}\nnext: {next}")
+                });
+            }
+        }
     }
 
     /// Adds the safe pins to `safe`, and returns the others. `retried` contains the pins that have had

@@ -16,7 +16,7 @@ use ipfs_cluster_protocol::{
     tree::is_tree,
 };
 
-use super::{Leader, decision::Known};
+use super::{Effect, Leader, decision::Known};
 
 impl Leader {
     /// Returns the peers for the command that gives an owner `spec`. The state machine keeps the present ones.
@@ -82,13 +82,16 @@ impl Leader {
                     .ok_or(WriteError::NotPinned)?;
                 match current {
                     Some(pin) if pin.spec.replication == planned.replication => Ok(Vec::new()),
-                    Some(pin) => self.restored_allocations(&planned, &pin.allocations).await,
-                    None => self.restored_allocations(&planned, saved).await,
+                    Some(pin) => {
+                        self.restored_allocations(&planned, current, &pin.allocations)
+                            .await
+                    }
+                    None => self.restored_allocations(&planned, None, saved).await,
                 }
             }
             (_, Peers::Saved(saved), _) => {
                 let shared = self.shared_spec(current, owner, spec).await?;
-                self.restored_allocations(shared.as_ref().unwrap_or(spec), saved)
+                self.restored_allocations(shared.as_ref().unwrap_or(spec), current, saved)
                     .await
             }
             (_, Peers::Stored(receivers), Some(pin)) if is_raise => {
@@ -135,8 +138,42 @@ impl Leader {
             {
                 self.select_peers(&spec, &pin.allocations, spec.size).await
             }
-            _ => Ok(Vec::new()),
+            Some(spec) => self.without_holders(&spec, Some(pin)).await,
+            None => Ok(Vec::new()),
         }
+    }
+
+    /// Returns no peers, for a pin without allocations. The shards of a root get its factors without a selection,
+    /// so a root must not ask for more copies than the members can ever hold.
+    async fn without_holders(
+        &self,
+        spec: &PinSpec,
+        current: Option<&Pin>,
+    ) -> Result<Vec<PeerId>, WriteError> {
+        let min = spec.replication.min();
+        if spec.pin_type != PinType::Meta
+            || current.is_some_and(|pin| pin.spec.replication.min() >= min)
+        {
+            return Ok(Vec::new());
+        }
+        // A member that is down or full can have shards.
+        let (candidates, rules) = (self.candidates().await?, spec.placement().rules);
+        let members = self.0.consensus.members().borrow().clone();
+        let permitted = members
+            .members
+            .keys()
+            .filter(|peer| candidates.permit(&rules, peer));
+        if permitted.count() < usize::try_from(min).unwrap_or(0) {
+            let shard = PinSpec {
+                pin_type: PinType::Shard,
+                ..spec.clone()
+            };
+            // Fails with the cause that any other pin gets.
+            Self(self.0.clone(), Effect::None)
+                .select_peers(&shard, &[], 0)
+                .await?;
+        }
+        Ok(Vec::new())
     }
 
     /// Selects the peers that all claims of a pin need after an owner has claimed `spec`.
@@ -151,7 +188,11 @@ impl Leader {
         let shared = self.shared_spec(current, owner, spec).await?;
         let planned = shared.as_ref().unwrap_or(spec);
         if !matches!(planned.holders(), Holders::Allocated { .. }) {
-            return Ok(Vec::new());
+            return match current {
+                Some(_) => self.without_holders(planned, current).await,
+                // The shards of a new upload have their peers.
+                None => Ok(Vec::new()),
+            };
         }
         let present = current.map_or(&[][..], |pin| &pin.allocations);
         // The state machine keeps the present holders.
@@ -191,10 +232,11 @@ impl Leader {
     async fn restored_allocations(
         &self,
         spec: &PinSpec,
+        current: Option<&Pin>,
         saved: &[PeerId],
     ) -> Result<Vec<PeerId>, WriteError> {
         let Holders::Allocated { min, max } = spec.holders() else {
-            return Ok(Vec::new());
+            return self.without_holders(spec, current).await;
         };
         let as_usize = |factor: u32| usize::try_from(factor).unwrap_or(usize::MAX);
         let mut kept: Vec<PeerId> = Vec::new();
