@@ -63,7 +63,7 @@ groups:
       - alert: ClusterProblem
         expr: |
           max without (instance, pod, node, controller_revision_hash) (ipfscluster_problems{
-            code=~"task_stalled|fenced|content_lost|no_target|disk_full|ipfs_unreachable|repair_paused|clock_off|site|site_unpinned|certificate|names|denylist|status_unknown|open_api|catalog_stale|catalog_too_large|ipfs_unwritable|shared_store|queue_stalled|pins_unconfirmed|pins_below_minimum|store_loading|folder_incomplete|not_replicated|writes_interrupted|dht_unreachable|shards_missing|other_cluster|single_peer|ignored_key|metric_missing|notifications"}) > 0
+            code=~"task_stalled|fenced|content_lost|no_target|disk_full|ipfs_unreachable|repair_paused|clock_off|site|site_unpinned|certificate|names|denylist|status_unknown|open_api|catalog_stale|catalog_too_large|ipfs_unwritable|shared_store|queue_stalled|pins_unconfirmed|pins_below_minimum|store_loading|folder_incomplete|not_replicated|writes_interrupted|dht_unreachable|shards_missing|other_cluster|single_peer|ignored_key|metric_missing|restore_unfinished|notifications"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

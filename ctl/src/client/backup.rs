@@ -6,9 +6,12 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use http::Method;
 use ipfs_cluster_protocol::{
-    api::backup::{
-        RECORDS_PER_REQUEST_MAX, RecordBackup, RestoreOptions, RestoreRequest, RestoreResult,
-        SavedRecord,
+    api::{
+        backup::{
+            RECORDS_PER_REQUEST_MAX, RecordBackup, RestoreOptions, RestoreRequest, RestoreResult,
+            RestoreStart, SavedRecord,
+        },
+        query::escape_component,
     },
     limited_token::LimitedToken,
     limits::JSON_BODY_BYTES_MAX,
@@ -54,6 +57,23 @@ impl Client {
         Err(Error::Decode(
             "the records of the backup have no end".into(),
         ))
+    }
+
+    /// Lets the overview warn until [`Client::end_restores`]. Older peers respond with status 404 or 409.
+    #[doc(hidden)]
+    pub async fn begin_restore(&self, start: &RestoreStart) -> Result<(), Error> {
+        self.post_json("/backup/restores", start)
+            .await?
+            .discard()
+            .await
+    }
+
+    /// Ends the restores whose IDs start with a text.
+    #[doc(hidden)]
+    pub async fn end_restores(&self, id: &str) -> Result<(), Error> {
+        let path = format!("/backup/restores?id={}", escape_component(id));
+        let response = self.send(Method::DELETE, &path, empty_body()).await?;
+        response.discard().await
     }
 
     /// Adds the missing records of a backup. Restore the pins first, because rules reject new pins.

@@ -5,6 +5,7 @@ mod earlier;
 mod former;
 mod links;
 mod records;
+mod unfinished;
 
 use std::{
     fs::File,
@@ -21,6 +22,7 @@ use ipfs_cluster_ctl::files::{
     pin_list::{ListError, ListWriter, Selection},
 };
 use ipfs_cluster_protocol::{
+    api::backup::RecordBackup,
     api::pin::{Pin, PinOptions},
     api::time::Time,
     export::parse_reader,
@@ -31,10 +33,13 @@ use serde::Serialize;
 use self::{
     former::{FormerFiles, Lists},
     links::{is_stream, open_stream, target},
+    records::Fit,
+    unfinished::Unfinished,
 };
 pub(super) use self::{
     links::place_of_backup,
     records::{drop_unrestorable, hold_back_catalogs, read_records},
+    unfinished::whole_restore,
 };
 use super::{
     CommandContext,
@@ -95,31 +100,40 @@ impl BackupArgs {
 )]
 pub(crate) struct RestoreArgs {
     /// Read this directory or file of `backup`, this CAR file, or standard input (-)
-    #[arg(value_name = "PATH")]
+    // Only --abandon leaves the default in place, and reads nothing.
+    #[arg(
+        value_name = "PATH",
+        required_unless_present = "abandon",
+        default_value = "-",
+        hide_default_value = true
+    )]
     file: PathBuf,
     #[command(flatten)]
     content: ContentFlags,
-    /// Read the tokens, websites, names and rules from this file [default: FILE.records]
+    /// Read the tokens, websites, names and rules of a list of pins from this file [default: FILE.records]
     #[arg(long)]
     records: Option<PathBuf>,
-    /// Read the websites from this file instead [default: FILE.sites]
+    /// Read the websites of a list of pins from this file instead [default: FILE.sites]
     #[arg(long)]
     sites: Option<PathBuf>,
-    /// Read the IPNS names from this file instead [default: FILE.names]
+    /// Read the IPNS names of a list of pins from this file instead [default: FILE.names]
     #[arg(long)]
     names: Option<PathBuf>,
-    /// Read the denylist of the cluster from this file instead [default: FILE.deny]
+    /// Read the denylist of a list of pins from this file instead [default: FILE.deny]
     #[arg(long)]
     deny: Option<PathBuf>,
-    /// Reset pins and websites that differ from those in the file, too
+    /// Reset pins and websites that differ from a list of pins, too
     #[arg(long)]
     overwrite: bool,
-    /// Restore missing tokens although they may have been revoked [default: only into a new cluster]
+    /// Restore the missing tokens of a list of pins, although they may have been revoked [default: only into a new cluster]
     #[arg(long)]
     revoked_tokens: bool,
     /// Show the number of changes without making them
     #[arg(long)]
     dry_run: bool,
+    /// Do without the rest of all unfinished restores, and end their warning in the overview
+    #[arg(long, conflicts_with_all = ["file", "dry_run", "only", "only_name", "only_meta"])]
+    abandon: bool,
 }
 
 /// Pins that a peer sends.
@@ -372,6 +386,9 @@ impl CommandContext {
     }
 
     pub(super) async fn restore(&self, args: RestoreArgs) -> Result<ExitReason, CommandError> {
+        if args.abandon {
+            return self.abandon_restores().await;
+        }
         if let Some(whole) = whole_backup(&args.file) {
             let text = format!(
                 "{} is a part of the backup {}",
@@ -420,15 +437,49 @@ impl CommandContext {
                 shell_word(backup.display())
             );
         }
-        let (mut records, is_cut) = records::read_backup(&args)?;
+        let found = records::read_backup(&args)?;
+        let origin = found
+            .as_ref()
+            .map(|(backup, fit)| (whole_restore(&args.file, backup), *fit));
+        let mut records = found.and_then(|(backup, fit)| (fit == Fit::Accepted).then_some(backup));
         // The other files have no owners.
-        let mut former = match self.tenant {
+        let former = match self.tenant {
             Some(_) => FormerFiles::default(),
             None => FormerFiles::read(&args, records.as_mut())?,
         };
         if let Some(records) = &mut records {
             self.prepare_records(records)?;
         }
+        // Any text can pass for a list, so only one with records counts as a backup.
+        let mut unfinished = Unfinished::default();
+        let is_cut = matches!(origin, Some((_, Fit::CutOff)));
+        if let Some((start, fit)) = origin {
+            let selection = if fit == Fit::Replaced { "pins" } else { "" };
+            unfinished = self.begin_restore(start, selection, args.dry_run).await?;
+        }
+        let exit = self.send_list(&args, records, former).await;
+        unfinished
+            .end(!is_cut && matches!(exit, Ok(ExitReason::Success)))
+            .await?;
+        if is_cut
+            && exit
+                .as_ref()
+                .is_ok_and(|exit| *exit != ExitReason::Cancelled)
+        {
+            let cause = format!("{} lacks pins of the backup", args.file.display());
+            let hint = "use a complete copy, or accept this file with --records";
+            return Err(CommandError::local("reading the backup", cause).with_hint(hint));
+        }
+        exit
+    }
+
+    /// Sends the pins, and then the records.
+    async fn send_list(
+        &self,
+        args: &RestoreArgs,
+        mut records: Option<RecordBackup>,
+        mut former: FormerFiles,
+    ) -> Result<ExitReason, CommandError> {
         let job = BulkJob {
             action: BulkAction::Restore,
             options: PinOptions::default(),
@@ -455,7 +506,7 @@ impl CommandContext {
             {
                 eprintln!("warning: {problem}\nnext: {next}");
             }
-            match self.restore_all_records(records, &args).await {
+            match self.restore_all_records(records, args).await {
                 Err(error) if is_older_peer(&error) => {
                     eprintln!("warning: the peer has an older version, and restores no tokens");
                     former.extend(records);
@@ -463,13 +514,8 @@ impl CommandContext {
                 result => restored = result,
             }
         }
-        self.restore_former(former, &args).await?;
+        self.restore_former(former, args).await?;
         restored?;
-        if is_cut {
-            let cause = format!("{} lacks pins of the backup", args.file.display());
-            let hint = "use a complete copy, or accept this file with --records";
-            return Err(CommandError::local("reading the backup", cause).with_hint(hint));
-        }
         Ok(exit)
     }
 }

@@ -67,7 +67,8 @@ backup pins.ndjson                         Save the list of pins, without conten
     ("restore", "\
 restore /mnt/copy                      Bring everything back
 restore --only-name photos /mnt/copy   Bring back one pin or folder
-restore --dry-run pins.ndjson          Show what a list of pins would add"),
+restore --dry-run pins.ndjson          Show what a list of pins would add
+restore --abandon                      Do without the rest of a restore"),
     ("export", "export /mnt/copy"),
     ("import", "\
 import https://pins.example.org/psa    Import from a Pinning Service API

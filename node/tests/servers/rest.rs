@@ -540,6 +540,8 @@ const MISTAKES: &str = r#"
 404 POST /keys/none/export
 400 POST /keys/blog/rename {"label":""}
 404 DELETE /keys/none
+400 POST /backup/restores {"id":"","backup":"a"}
+400 POST /backup/restores {"id":"a"}
 400 POST /backup/names {"name":"abc"}
 400 POST /backup/names {"name":"{other}","key":{"label":"a","sealed":"%"}}
 404 GET /ipfs/cat?arg=/ipfs/bafkqaaa/x

@@ -243,6 +243,25 @@ pub struct RestoreRequest {
     pub options: RestoreOptions,
 }
 
+/// Start of a restore. The overview warns until its end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+#[doc(hidden)]
+pub struct RestoreStart {
+    /// Text of 1 to 128 bytes that each repetition of the restore uses again.
+    pub id: String,
+    /// Description of the backup for the overview, such as its path. At most 512 bytes.
+    pub backup: String,
+}
+
+impl RestoreStart {
+    /// Creates a request.
+    #[must_use]
+    pub fn new(id: String, backup: String) -> Self {
+        Self { id, backup }
+    }
+}
+
 /// Result of a restore.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]

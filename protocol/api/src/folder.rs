@@ -38,6 +38,9 @@ pub struct FolderInfo {
     /// Number for the parameter `follows`. It changes with each upload, also an unchanged one, and with each other change of the retention or the newest version.
     #[serde(default)]
     pub revision: u64,
+    /// Version without a pin of its own, in whose place older ones stay beyond the retention. Absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_by: Option<u64>,
 }
 
 impl FolderInfo {
@@ -52,6 +55,7 @@ impl FolderInfo {
             versions: folder.history.count,
             retention: folder.history.retention,
             oldest_replaced_at: oldest_replaced_at.map(Time::from),
+            held_by: None,
         }
     }
 }

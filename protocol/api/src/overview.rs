@@ -460,6 +460,8 @@ pub enum ProblemCode {
     ReadsUnhashed,
     /// A peer gets no new copies, because it lacks a metric of `allocate_by`, such as a tag.
     MetricMissing,
+    /// A restore runs, was interrupted, or lacks pins or records that the cluster has refused.
+    RestoreUnfinished,
     /// Problem that only a newer version knows.
     #[serde(other)]
     Unknown,
@@ -467,7 +469,7 @@ pub enum ProblemCode {
 
 impl ProblemCode {
     /// All problems that this version detects.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 46] = [
         Self::Recovering,
         Self::TaskStalled,
         Self::QuorumLost,
@@ -513,6 +515,7 @@ impl ProblemCode {
         Self::PinsBelowMinimum,
         Self::ReadsUnhashed,
         Self::MetricMissing,
+        Self::RestoreUnfinished,
     ];
 
     /// Returns the name in the API.
@@ -562,6 +565,7 @@ impl ProblemCode {
             Self::PinsBelowMinimum => "pins_below_minimum",
             Self::ReadsUnhashed => "reads_unhashed",
             Self::MetricMissing => "metric_missing",
+            Self::RestoreUnfinished => "restore_unfinished",
             Self::StatusUnknown => "status_unknown",
             Self::VerificationOverdue => "verification_overdue",
             Self::Unknown => "unknown",

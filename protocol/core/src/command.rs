@@ -78,11 +78,14 @@ pub const LEVEL_LINKS: u32 = 20;
 pub const LEVEL_VERSIONS: u32 = 21;
 /// Feature level from which no upload weakens what its folder has got since the start of the upload. It has no command of its own.
 pub(crate) const LEVEL_REVISIONS: u32 = 22;
+/// Feature level from which the cluster remembers unfinished restores, and a name takes over each claim that stands in for it.
+#[doc(hidden)]
+pub const LEVEL_RESTORES: u32 = 23;
 /// Highest feature level that this version supports. A new kind of records raises it.
-pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_REVISIONS {
+pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_RESTORES {
     Kind::LEVEL_MAX
 } else {
-    LEVEL_REVISIONS
+    LEVEL_RESTORES
 };
 
 /// Format of the body of a log entry, on disk and between peers.

@@ -101,9 +101,13 @@ impl Run {
                 };
                 host.spawn(self.sim.now(), async move {
                     let found = handles.cluster.overview(TokenScope::Read).await;
-                    // An interrupted write says nothing about the copies of pins.
+                    // An interrupted write or restore says nothing about the copies of pins.
                     let is_harmless = |p: &Problem| {
-                        p.severity == Severity::Info || p.code == ProblemCode::WritesInterrupted
+                        p.severity == Severity::Info
+                            || matches!(
+                                p.code,
+                                ProblemCode::WritesInterrupted | ProblemCode::RestoreUnfinished
+                            )
                     };
                     if found.is_ok_and(|o| o.problems.iter().all(is_harmless)) {
                         let _ = sender.try_send(peer);

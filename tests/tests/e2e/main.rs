@@ -81,6 +81,7 @@ mod tenants;
 mod timing;
 mod traces;
 mod trash;
+mod unfinished_restores;
 mod uploads;
 mod user_pins;
 mod verify;

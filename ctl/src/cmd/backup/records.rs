@@ -121,18 +121,24 @@ pub(in crate::cmd) fn read_records(path: &Path) -> Result<(RecordBackup, String)
     Ok((backup, hex::encode(Sha256::digest(text))))
 }
 
-/// Reads the records. Without the flag, they must belong to the pins: an older version may have
-/// replaced the pins, and the records could then contain tokens that were revoked in between.
-///
-/// Also returns whether the file of the pins is cut off. With the flag, the user accepts an edited file.
-pub(super) fn read_backup(
-    args: &RestoreArgs,
-) -> Result<(Option<RecordBackup>, bool), CommandError> {
+/// Relation of a file of pins to the records next to it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fit {
+    /// The files belong together, or the user has named the records, and so accepts an edited file.
+    Accepted,
+    /// An older version may have replaced the pins. The records could then contain tokens that were revoked in between.
+    Replaced,
+    /// Like `Replaced`, with fewer pins.
+    CutOff,
+}
+
+/// Reads the records, if the backup has a file of them.
+pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<(RecordBackup, Fit)>, CommandError> {
     let Some(path) = FILE.existing(args.records.as_deref(), &args.file) else {
         eprintln!(
             "The backup has no file of records, so it has no tokens; name one with --records."
         );
-        return Ok((None, false));
+        return Ok(None);
     };
     let (backup, _) = read_records(&path)?;
     if !backup.summary.is_latest {
@@ -141,7 +147,7 @@ pub(super) fn read_backup(
     let pins = args.file.is_file().then(|| examine_pins(&args.file));
     let pins = pins.transpose().map_err(|e| FILE.invalid(&args.file, e))?;
     let Some((lines, _)) = pins.filter(|(_, hash)| *hash != backup.summary.pins_sha256) else {
-        return Ok((Some(backup), false));
+        return Ok(Some((backup, Fit::Accepted)));
     };
     let (pins, path) = (args.file.display(), path.display());
     eprintln!(
@@ -153,10 +159,12 @@ pub(super) fn read_backup(
     if args.records.is_none() && !backup.records.is_empty() {
         eprintln!("warning: ignoring {path} with its tokens; to restore it, add --records {path}");
     }
-    Ok(match args.records {
-        Some(_) => (Some(backup), false),
-        None => (None, lines < backup.summary.pins),
-    })
+    let fit = match args.records {
+        Some(_) => Fit::Accepted,
+        None if lines < backup.summary.pins => Fit::CutOff,
+        None => Fit::Replaced,
+    };
+    Ok(Some((backup, fit)))
 }
 
 /// Omits previews, and the versions of the websites that the user has deleted or reads from another file.
@@ -198,7 +206,7 @@ fn warn_of_catalogs(restored: &BTreeMap<String, u64>) {
         eprintln!(
             "warning: restored catalogs are public at once, and their followers drop each pin that \
              they lack, by default after 24 hours, or after 30 days in a new cluster; ask them \
-             for `ipfs-cluster-service follow --export` if the backup lacks pins"
+             for `ipfs-cluster-service follow --backup` if the backup lacks pins"
         );
     }
 }

@@ -63,9 +63,12 @@ fn describe_retention(retention: Retention) -> String {
 }
 
 pub(super) fn describe_versions(folder: &FolderInfo) -> String {
-    let kept = match folder.newest.incomplete {
-        true => "all until a complete version follows".to_owned(),
-        false => describe_retention(folder.retention),
+    let kept = match folder.held_by {
+        _ if folder.newest.incomplete => "all until a complete version follows".to_owned(),
+        Some(number) => {
+            format!("all while --keep counts version {number}, which has no pin of its own")
+        }
+        None => describe_retention(folder.retention),
     };
     format!(
         "{} has {}, and keeps {kept}",

@@ -262,11 +262,11 @@ fn describe(
     };
     let newest = versions::describe(cluster, state, newest, folder.history.live)?;
     let oldest = query::replaced_versions(state, &folder, 1)?.pop();
-    Ok(Some(FolderInfo::new(
-        folder,
-        newest,
-        oldest.map(|(_, at)| at),
-    )))
+    let folder = Folder(folder);
+    let held_by = cluster.holding_version(state, &folder)?;
+    let mut info = FolderInfo::new(folder.0, newest, oldest.map(|(_, at)| at));
+    info.held_by = held_by;
+    Ok(Some(info))
 }
 
 /// Returns the version that was the newest one at a time, if it still exists.

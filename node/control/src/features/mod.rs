@@ -11,6 +11,8 @@ pub mod names;
 mod restore;
 pub mod sites;
 mod targets;
+#[doc(hidden)]
+pub mod unfinished_restores;
 mod versions;
 
 use std::{any::Any, time::Duration};
@@ -77,6 +79,7 @@ impl Extension for Features {
     }
 
     async fn report_problems(&self, cluster: &Cluster) {
+        unfinished_restores::report_problem(cluster);
         let lists = self.subscriptions.problem(wall_clock());
         cluster.problems().set(ProblemCode::Denylist, lists);
         let sites = Sites::of(cluster).problem().await;

@@ -255,9 +255,9 @@ async fn restore_one(
         .await
 }
 
-/// Returns whether a record lacks its claim on a pin. An earlier restore may have brought it back without that pin.
-/// The record of a tenant gets no content that only others have.
-pub(super) fn is_unclaimed(
+/// Returns whether a record lacks its claim on a pin, or has to take over the stronger one of a backup, which would outlast it.
+/// An earlier restore may have brought it back without that pin. The record of a tenant gets no content that only others have.
+pub(super) fn needs_claim(
     state: &dyn StateRead,
     root: Cid,
     owner: &Owner,
@@ -265,20 +265,20 @@ pub(super) fn is_unclaimed(
 ) -> Result<bool, StoreError> {
     let paid = tenant.map(|tenant| query::tenant_claim(state, tenant, &root));
     let own = query::claim(state, &root, owner)?;
-    Ok(own.is_none_or(|own| own.spec.mode != PinMode::Recursive)
-        && recursive_pin(state, &root)?.is_some()
-        && paid.transpose()?.is_none_or(|paid| paid.is_some()))
+    Ok(query::has_stand_in(state, tenant, &root)?
+        || own.is_none_or(|own| own.spec.mode != PinMode::Recursive)
+            && recursive_pin(state, &root)?.is_some()
+            && paid.transpose()?.is_none_or(|paid| paid.is_some()))
 }
 
-/// Gives a version that the cluster still has its claim. It takes over the stronger one of a backup, which would otherwise outlast it.
+/// Gives a version that the cluster still has its claim.
 async fn renew_claim(cluster: &Cluster, saved: Version) -> Result<(), RequestError> {
     let Some(root) = target_root(&saved.target) else {
         return Ok(());
     };
     let present = cluster.read_state(move |state| {
         let owner = Owner::Version(saved.host.clone(), saved.number);
-        let is_due = query::has_stand_in(state, saved.tenant.as_deref(), &root)?
-            || is_unclaimed(state, root, &owner, saved.tenant.as_deref())?;
+        let is_due = needs_claim(state, root, &owner, saved.tenant.as_deref())?;
         let present = query::version(state, &saved.host, saved.number)?;
         Ok(present.filter(|it| is_due && it.target == saved.target && it.tenant == saved.tenant))
     });

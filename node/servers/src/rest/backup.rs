@@ -4,14 +4,15 @@ use futures::{StreamExt, TryStreamExt};
 use http::StatusCode;
 use ipfs_cluster_control::{
     cluster::{Backup, ItemStream},
-    features,
+    features::{self, unfinished_restores},
 };
 use ipfs_cluster_protocol::{
     api::{
-        backup::{RecordLine, RestoreRequest},
+        backup::{RecordLine, RestoreRequest, RestoreStart},
         hint::Reason,
     },
     export::ExportedPin,
+    records::restore::RestoreChange,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -67,4 +68,17 @@ pub(super) async fn restore(mut request: ApiRequest) -> Result<Response, ApiErro
         tracing::info!(records = ?result.restored, user = request.user, "records restored");
     }
     ok(&result)
+}
+
+pub(super) async fn begin_restore(mut request: ApiRequest) -> Result<Response, ApiError> {
+    let RestoreStart { id, backup, .. } = request.read_json().await?;
+    unfinished_restores::change(&request.cluster, RestoreChange::Begin(id, backup)).await?;
+    Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn end_restores(request: ApiRequest) -> Result<Response, ApiError> {
+    let id = request.query.get("id");
+    unfinished_restores::change(&request.cluster, RestoreChange::End(id.to_owned())).await?;
+    tracing::info!(id, user = request.user, "restores ended");
+    Ok(response::empty(StatusCode::NO_CONTENT))
 }

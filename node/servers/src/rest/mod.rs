@@ -32,7 +32,7 @@ use ipfs_cluster_protocol::{
     api::{
         add::AddedOutput,
         announcements::Announcements,
-        backup::{RestoreRequest, RestoreResult},
+        backup::{RestoreRequest, RestoreResult, RestoreStart},
         balance::{BalancePlan, BalanceReport},
         bulk::{BulkLine, BulkResult},
         catalog::{CatalogInfo, CatalogSettings},
@@ -73,9 +73,9 @@ use serde_json::{Map, Value};
 use self::parameters::{
     ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DIFF, DRAIN,
     EDITED_NAME, EVENTS, FOLDER, KEEP_RULES, LINK, LIST, LOCAL, NAMES, ONLY_NAME, ORDER, PAGE,
-    PAUSE, PIN, PREVIEW, READ, READY, RESUME, RETENTION, ROLLBACK, SELECTION, SITE_REMOVAL,
-    SITE_VERSION, STATUS, TENANT_REMOVAL, TENANT_UPLOADS, TRASH, TRASH_CHANGE, TRASH_LIST,
-    UNPINNED_NAME, UPLOAD, VERIFY, VERSIONS,
+    PAUSE, PIN, PREVIEW, READ, READY, RESTORES, RESUME, RETENTION, ROLLBACK, SELECTION,
+    SITE_REMOVAL, SITE_VERSION, STATUS, TENANT_REMOVAL, TENANT_UPLOADS, TRASH, TRASH_CHANGE,
+    TRASH_LIST, UNPINNED_NAME, UPLOAD, VERIFY, VERSIONS,
 };
 use super::{
     add, console,
@@ -267,6 +267,12 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
     POST "/backup/records" Admin => backup::restore(r).await;
         "restoreRecords", "Add the missing records of a backup",
         body::<RestoreRequest>(), json::<RestoreResult>(), errors(&[400, 500, 503]);
+    POST "/backup/restores" Admin => backup::begin_restore(r).await;
+        "restoreBegin", "Let the overview warn until a restore has ended",
+        body::<RestoreStart>(), errors(&[400, 409, 500, 503]);
+    DELETE "/backup/restores" Admin => backup::end_restores(r).await;
+        "restoreEnd", "End the warning of unfinished restores",
+        parameters(&[RESTORES]), errors(&[400, 409, 500, 503]);
     GET "/backup/names" Admin => names::backup(&r);
         "backupNames", "Return all names with their encrypted keys",
         json::<Vec<ExportedName>>(), errors(&[503]);

@@ -28,6 +28,9 @@ parameters! {
     LOCAL {
         "local", Text, "`true`: limit the operation to the contacted peer.";
     }
+    RESTORES {
+        "id", Text, "Start of the IDs. Default: all restores.";
+    }
     DRAIN {
         "drain", Boolean, "Copy the pins of the peer to other peers first. Default: true.";
     }

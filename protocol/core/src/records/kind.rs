@@ -49,6 +49,9 @@ pub struct Kind {
     pub table: Table,
     /// Word for one record.
     pub noun: &'static str,
+    /// Whether backups contain the records.
+    #[doc(hidden)]
+    pub is_in_backups: bool,
     level: u32,
     check: fn(&[u8]) -> Result<(), DecodeError>,
     apply: Apply,
@@ -79,6 +82,7 @@ impl Kind {
         Self {
             table: R::TABLE,
             noun: R::NOUN,
+            is_in_backups: R::IS_IN_BACKUPS,
             level: R::LEVEL,
             check: |change| decode::<R::Change>(change).map(drop),
             apply: |changes, tx, change, now| {

@@ -12,6 +12,8 @@ mod former;
 mod kind;
 pub mod limited_token;
 pub mod name;
+#[doc(hidden)]
+pub mod restore;
 mod rows;
 #[doc(hidden)]
 pub mod share;
@@ -50,6 +52,7 @@ macro_rules! with_kinds {
             Catalog = 21, "catalog": catalog::Catalog;
             Folder = 23, "folder": folder::Folder;
             Share = 24, "share": share::Share;
+            Restore = 25, "restore": restore::UnfinishedRestore;
         }
     };
 }
@@ -71,6 +74,9 @@ pub trait Record:
     const LEVEL: u32;
     /// Maximum number of records.
     const ROWS_MAX: usize;
+    /// Whether backups contain the records.
+    #[doc(hidden)]
+    const IS_IN_BACKUPS: bool = true;
 
     /// Identifier of a record.
     type Key: AsRef<[u8]>;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures::TryStreamExt as _;
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
-    api::backup::{RecordBackup, RestoreOptions},
+    api::backup::{RecordBackup, RestoreOptions, RestoreStart},
     deny::DenyRule,
     export::ExportedPin,
     id::{Cid, LogIndex},
@@ -153,21 +153,44 @@ impl RecordClient {
             all.extend(writes);
             first..all.len()
         };
-        let result = timeout(TIMEOUT, self.restore_records(&saved, revoked_tokens)).await;
+        let restore = async {
+            let id = self.begin_restore(&backup).await?;
+            let errors = self.restore_records(&saved, revoked_tokens).await?;
+            Ok::<_, Error>((id.filter(|_| errors.is_empty()), errors))
+        };
+        let result = timeout(TIMEOUT, restore).await;
         let (peer, index) = (self.peer, backup.index);
         self.world.note(format_args!(
             "client restores index {index} at peer {peer}: {result:?}"
         ));
-        let outcome = match result {
-            Ok(Ok(errors)) if errors.is_empty() => Outcome::Acknowledged,
+        let outcome = match &result {
+            Ok(Ok((_, errors))) if errors.is_empty() => Outcome::Acknowledged,
             Ok(Err(Error::Connect { .. })) => Outcome::Rejected,
             // Some of the records may have been restored.
             _ => Outcome::Unknown,
         };
-        let mut journal = self.journal.lock();
-        journal.restores += usize::from(outcome == Outcome::Acknowledged);
-        for write in journal.writes.get_mut(numbers).into_iter().flatten() {
-            write.end = Some((virtual_now(), outcome));
+        {
+            let mut journal = self.journal.lock();
+            journal.restores += usize::from(outcome == Outcome::Acknowledged);
+            for write in journal.writes.get_mut(numbers).into_iter().flatten() {
+                write.end = Some((virtual_now(), outcome));
+            }
+        }
+        // The last restore of the run ends those that stay unfinished.
+        if let (Ok(Ok((Some(id), _))), Ok(api)) = (result, self.api()) {
+            let _ = timeout(TIMEOUT, api.end_restores(&id)).await;
+        }
+    }
+
+    /// Returns the ID of the restore, or `None` if a member is too old to remember it.
+    pub(super) async fn begin_restore(&self, backup: &Backup) -> Result<Option<String>, Error> {
+        let start = RestoreStart::new(
+            format!("{}.", backup.index),
+            format!("index {}", backup.index),
+        );
+        match self.api()?.begin_restore(&start).await {
+            Err(error) if error.status() == 409 => Ok(None),
+            begun => begun.map(|()| Some(start.id)),
         }
     }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_protocol::{
-    api::{bulk::BulkResult, pin::PinOptions},
+    api::{bulk::BulkResult, overview::ProblemCode, pin::PinOptions},
     export::ExportedPin,
     id::Cid,
     placement::NOT_ENOUGH_PEERS,
@@ -63,6 +63,7 @@ impl RecordClient {
         let current = self.download().await?.records;
         self.export_keys(&current).await?;
         self.delete(&current, &pins).await?;
+        let is_known = self.begin_restore(backup).await?.is_some();
         let lines: Result<Vec<_>, _> = pins.iter().map(serde_json::to_value).collect();
         let failed = self.change_pins(lines?, true).await?.failed;
         // The remaining peers may be too few for the factors of a pin.
@@ -74,6 +75,17 @@ impl RecordClient {
         }
         let errors = self.restore_records(&backup.saved, true).await?;
         anyhow::ensure!(errors.is_empty(), "failed to restore records: {errors:?}");
+        if is_known {
+            anyhow::ensure!(
+                self.warns_of_restore().await?,
+                "the overview lacks the unfinished restore"
+            );
+            self.api()?.end_restores("").await?;
+            anyhow::ensure!(
+                !self.warns_of_restore().await?,
+                "the overview has a restore after its end"
+            );
+        }
         let restored = self.download().await?.pins;
         let restored: BTreeMap<Cid, _> = restored.iter().map(|l| (l.pin.cid, &l.pin)).collect();
         for ExportedPin { pin, .. } in &pins {
@@ -90,6 +102,13 @@ impl RecordClient {
             self.export_keys(&backup.records).await?;
         }
         Ok(())
+    }
+
+    async fn warns_of_restore(&self) -> Result<bool, Error> {
+        let problems = self.api()?.overview().await?.problems;
+        Ok(problems
+            .iter()
+            .any(|problem| problem.code == ProblemCode::RestoreUnfinished))
     }
 
     /// Removes records and pins, and checks that they are gone.

@@ -23,7 +23,7 @@ use crate::{run_test, single_peer};
 
 /// Pages that help with problems, and the codes of these problems.
 #[rustfmt::skip]
-const PROBLEM_PAGES: [(&str, &str); 25] = [
+const PROBLEM_PAGES: [(&str, &str); 26] = [
     ("[lost quorum](../emergencies/no-quorum.md)", "quorum_lost"),
     ("[peer down](../emergencies/peer-down.md)", "peer_down pins_unavailable task_stalled"),
     ("[full disk](../emergencies/disk-full.md)", "disk_full no_target"),
@@ -49,6 +49,7 @@ const PROBLEM_PAGES: [(&str, &str); 25] = [
     ("[mutable files](files.md#move-the-files-of-kubo-into-the-cluster)", "not_replicated"),
     ("[reads through Kubo](verification.md#let-kubo-hash-its-reads)", "reads_unhashed"),
     ("[tags](placement.md#tag-the-peers)", "metric_missing"),
+    ("[restores](backups.md#unfinished-restores)", "restore_unfinished"),
 ];
 
 fn check_page(name: &str, text: &str) {
@@ -192,6 +193,7 @@ fn meaning(file: &str, kind: &str, variant: impl std::fmt::Debug) -> String {
         match line.strip_prefix("/// ") {
             Some(text) => comment.push(text),
             None if line.split([',', ' ']).next() == Some(&name) => return comment.join(" "),
+            None if line.starts_with("#[") => {}
             None => comment.clear(),
         }
     }

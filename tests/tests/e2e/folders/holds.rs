@@ -40,7 +40,11 @@ fn version_without_a_pin_pushes_out_no_other() {
         // The pin of another owner can end at any time.
         run(peer, 0, &format!("deny rm {cid}"));
         run(peer, 0, &format!("pin add --no-status {cid}"));
-        run(peer, 0, "folder set --keep 3 f");
+        let set = run(peer, 0, "folder set --keep 3 f");
+        assert!(
+            set.contains("version 2, which has no pin of its own"),
+            "{set}"
+        );
         assert!(is_readable(&1));
 
         // The count has passed the version.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use ipfs_cluster_tests::{Cluster, Setup};
+use ipfs_cluster_tests::{Cluster, Setup, http, random_bytes};
 
 use super::{ctl, two_regions, until, until_available};
 use crate::run_test;
@@ -188,5 +188,88 @@ fn repeated_restore_gives_each_record_its_claim() {
             ctl(new, 0, &format!("pin ls {named}"));
             assert!(has_catalog());
         }
+    });
+}
+
+#[test]
+fn sharded_content_gets_no_more_copies_than_peers() {
+    run_test(async {
+        let (cluster, dir) = (
+            Cluster::start(Setup::with_peers(2)).await,
+            tempfile::tempdir().unwrap(),
+        );
+        until_available(&cluster).await;
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        let query = "shard=true&shard-size=600000&replication=2&name=big";
+        let added = http::upload(
+            peer.rest_port(),
+            &format!("/add?{query}"),
+            &random_bytes(1_000_000),
+        )
+        .await;
+        let lines = added.unwrap().items().unwrap();
+        let root = lines.iter().find(|line| line["name"] == "f").unwrap()["cid"]
+            .as_str()
+            .unwrap();
+        ctl(peer, 0, &format!("backup --content {path}/copy"));
+        ctl(peer, 0, &format!("backup {path}/list"));
+        let heir = Cluster::start(Setup::with_peers(1)).await;
+        until_available(&heir).await;
+        let new = &heir.peers[0];
+        ctl(new, 2, &format!("restore {path}/list"));
+        assert!(!ctl(new, 0, "pin ls --filter meta-pin").contains(root));
+
+        ctl(new, 0, &format!("restore --replication 1 {path}/copy"));
+        let raises = [
+            format!("pin set {root} --replication 2"),
+            format!("restore {path}/list"),
+            format!("restore {path}/copy"),
+        ];
+        for raise in raises {
+            let refused = ctl(new, 2, &raise);
+            assert!(refused.contains("not enough peers"), "{refused}");
+            let shards = ctl(new, 0, "pin ls --filter shard-pin");
+            assert!(
+                shards.contains("1--1") && !shards.contains("2--2"),
+                "{shards}"
+            );
+        }
+        let repin = ctl(new, 2, &format!("pin add {root}"));
+        assert!(repin.contains("ipfs-cluster-ctl pin set"), "{repin}");
+        ctl(new, 0, &format!("pin set {root} --name other"));
+        ctl(peer, 0, &format!("pin set {root} --replication 1"));
+        ctl(peer, 0, &format!("pin set {root} --replication 2"));
+    });
+}
+
+#[test]
+fn name_takes_over_a_stronger_restored_claim() {
+    run_test(async {
+        let (cluster, dir) = (
+            Cluster::start(Setup::with_peers(2)).await,
+            tempfile::tempdir().unwrap(),
+        );
+        until_available(&cluster).await;
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        let cid = http::add(peer.rest_port(), "replication=2", b"page").await;
+        ctl(peer, 0, "key gen blog");
+        ctl(peer, 0, &format!("name publish --key blog {cid}"));
+        ctl(peer, 0, &format!("pin rm --no-status {cid}"));
+        ctl(peer, 0, &format!("backup --content {path}/copy"));
+        let heir = Cluster::start(Setup::with_peers(2)).await;
+        until_available(&heir).await;
+        let new = &heir.peers[0];
+        fs::copy(peer.dir.join("names.key"), new.dir.join("names.key")).unwrap();
+        ctl(new, 0, &format!("restore --replication 1 {path}/copy"));
+        ctl(
+            new,
+            0,
+            &format!("pin add --no-status --replication -1 {cid}"),
+        );
+        ctl(new, 0, &format!("restore {path}/copy"));
+        ctl(new, 0, &format!("pin rm --no-status {cid}"));
+        assert!(ctl(new, 0, "pin ls").contains("2--2"));
+        ctl(new, 0, "key rm --force blog");
+        assert_eq!(ctl(new, 0, "pin ls"), "");
     });
 }

@@ -7,7 +7,7 @@ use ipfs_cluster_ctl::client::BulkMode;
 use ipfs_cluster_ctl::files::{
     archives::walk::{Subtree, Walk},
     export::PINS,
-    pin_list::is_stand_in,
+    pin_list::{Selection, is_stand_in},
 };
 use ipfs_cluster_protocol::{
     api::{
@@ -33,7 +33,7 @@ use super::{
 use crate::{
     cmd::{
         CommandContext,
-        backup::{has_expired, hold_back_catalogs, is_past},
+        backup::{has_expired, hold_back_catalogs, is_past, whole_restore},
         bulk::{BulkAction, BulkJob, PinSource},
         clock,
         export::scan_content,
@@ -224,6 +224,56 @@ impl PinImport<'_> {
         lacks_pins
     }
 
+    /// Imports the selected pins, those of a family together. Returns `false` after an interruption.
+    async fn import_all(
+        &mut self,
+        export: &Export,
+        mut only: Selection,
+        names_cids: bool,
+    ) -> Result<bool, CommandError> {
+        let (mut lines, mut done) = (export.backup.pins()?.peekable(), 0);
+        let mut related = BTreeMap::<u64, Vec<_>>::new();
+        while lines.peek().is_some() {
+            let all = format_count(export.backup.records.summary.pins);
+            let message = format!("{} of {all} pins", format_count(done));
+            self.uploader.bar.set_message(message);
+            let mut pins = Vec::new();
+            for exported in lines.by_ref().take(UPLOAD_PINS_MAX) {
+                done += 1;
+                let exported = exported?;
+                let of_line = left_out(&exported.pin);
+                let Some(mut exported) = only.apply(exported) else {
+                    continue;
+                };
+                override_factors(&mut exported.pin, &self.job.options);
+                if names_cids {
+                    let revive = || remove_expiry(&mut exported.pin, of_line);
+                    self.uploader.bar.suspend(revive);
+                }
+                match (
+                    left_out(&exported.pin),
+                    self.families.get(&exported.pin.cid),
+                ) {
+                    (Some(reason), _) => self.leave_out(&exported.pin, reason),
+                    (None, Some(family)) => related.entry(*family).or_default().push(exported),
+                    (None, None) => pins.push(exported),
+                }
+            }
+            if !self.import(pins).await? {
+                return Ok(false);
+            }
+        }
+        for pins in related
+            .values()
+            .flat_map(|pins| pins.chunks(UPLOAD_PINS_MAX))
+        {
+            if !self.import(pins.to_vec()).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Returns `false` after an interruption.
     async fn import(&mut self, pins: Vec<ExportedPin>) -> Result<bool, CommandError> {
         let roots = Vec::from_iter(pins.iter().map(|exported| Subtree::of(&exported.pin)));
@@ -363,12 +413,21 @@ impl CommandContext {
         part: Part<'_>,
         account: &mut Account,
     ) -> Result<bool, CommandError> {
-        let (export, mut only) = (part.export, part.pins);
+        let export = part.export;
         check_options(&job.options)?;
         let members = self.client.peers().await?.map_ok(|peer| peer.id);
         let members = members.try_collect().await?;
         // A fault matters only through the pins that it leaves incomplete.
         let (archives, _) = scan_content(&export.dir, export.manifest.as_ref()).await?;
+        let is_whole = part.folders.is_none();
+        let mut records = part
+            .folders
+            .unwrap_or_else(|| export.backup.records.clone());
+        self.prepare_records(&mut records)?;
+        let start = whole_restore(export.path(), &export.backup.records);
+        let unfinished = self
+            .begin_restore(start, &part.selection, job.mode.dry_run)
+            .await?;
         let mut import = PinImport {
             context: self,
             job,
@@ -380,45 +439,11 @@ impl CommandContext {
             incomplete: BTreeSet::new(),
             unplaced: BTreeMap::new(),
         };
-        let (mut lines, mut done) = (export.backup.pins()?.peekable(), 0);
-        let mut related = BTreeMap::<u64, Vec<_>>::new();
-        while lines.peek().is_some() {
-            let all = format_count(export.backup.records.summary.pins);
-            let message = format!("{} of {all} pins", format_count(done));
-            import.uploader.bar.set_message(message);
-            let mut pins = Vec::new();
-            for exported in lines.by_ref().take(UPLOAD_PINS_MAX) {
-                done += 1;
-                let exported = exported?;
-                let of_line = left_out(&exported.pin);
-                let Some(mut exported) = only.apply(exported) else {
-                    continue;
-                };
-                override_factors(&mut exported.pin, &job.options);
-                if part.names_cids {
-                    let revive = || remove_expiry(&mut exported.pin, of_line);
-                    import.uploader.bar.suspend(revive);
-                }
-                match (
-                    left_out(&exported.pin),
-                    import.families.get(&exported.pin.cid),
-                ) {
-                    (Some(reason), _) => import.leave_out(&exported.pin, reason),
-                    (None, Some(family)) => related.entry(*family).or_default().push(exported),
-                    (None, None) => pins.push(exported),
-                }
-            }
-            if !import.import(pins).await? {
-                return Ok(false);
-            }
-        }
-        for pins in related
-            .values()
-            .flat_map(|pins| pins.chunks(UPLOAD_PINS_MAX))
+        if !import
+            .import_all(export, part.pins, part.names_cids)
+            .await?
         {
-            if !import.import(pins.to_vec()).await? {
-                return Ok(false);
-            }
+            return Ok(false);
         }
         let lacks_pins = import.finish(export);
         if !export.backup.records.summary.is_latest && !part.names_cids {
@@ -428,39 +453,40 @@ impl CommandContext {
             account.add_gap(0, problem, next);
         }
         // Earlier rules would reject the pins that the cluster had in spite of them.
-        self.import_records(job, export, (part.folders, lacks_pins), account)
+        let has_records = self
+            .import_records(job, export, (records, is_whole, lacks_pins), account)
             .await?;
+        unfinished.end(has_records && !lacks_pins).await?;
         Ok(true)
     }
 
+    /// Returns whether the cluster has accepted all records.
     async fn import_records(
         &self,
         job: &BulkJob,
         export: &Export,
-        (folders, lacks_pins): (Option<RecordBackup>, bool),
+        (mut records, is_whole, lacks_pins): (RecordBackup, bool, bool),
         account: &mut Account,
-    ) -> Result<(), CommandError> {
-        if folders.as_ref().is_some_and(|it| it.records.is_empty()) {
-            return Ok(());
+    ) -> Result<bool, CommandError> {
+        if !is_whole && records.records.is_empty() {
+            return Ok(true);
         }
         let mut options = RestoreOptions::default();
         options.dry_run = job.mode.dry_run;
-        let is_whole = folders.is_none();
-        let records = &mut folders.unwrap_or_else(|| export.backup.records.clone());
-        self.prepare_records(records)?;
         let pins = export.backup.dir.join(PINS);
-        if lacks_pins && let Some((problem, next)) = hold_back_catalogs(records) {
+        if lacks_pins && let Some((problem, next)) = hold_back_catalogs(&mut records) {
             account.add_gap(0, problem, next);
         }
-        let result = self.restore_records(records, options).await?;
+        let result = self.restore_records(&records, options).await?;
         if let Some(error) = result.errors.first() {
             let records = counted(result.errors.len() as u64, "record");
             let problem = format!("the cluster has rejected {records}: {error}");
             account.add_gap(0, problem, "remove the cause, and repeat the command");
         } else if is_whole && !options.dry_run {
-            return compare_records(&self.client, records, &pins, account).await;
+            compare_records(&self.client, &records, &pins, account).await?;
+            return Ok(true);
         }
         report_revoked(&result.revoked_tokens, &pins, account);
-        Ok(())
+        Ok(result.errors.is_empty())
     }
 }

@@ -61,6 +61,8 @@ pub(super) struct Part<'a> {
     pub(super) folders: Option<RecordBackup>,
     /// Whether the user has named each CID, and so wants an expired pin, too, and no later one.
     pub(super) names_cids: bool,
+    /// Flags that have selected the part. Empty for a whole export.
+    pub(super) selection: String,
 }
 
 /// Versions with a selected name that have one root.
@@ -273,6 +275,7 @@ impl OnlyFlags {
                 pins: Selection::of_tenant(context.tenant.clone()),
                 folders: None,
                 names_cids: false,
+                selection: String::new(),
             };
             return Ok(exports.iter().map(whole).collect());
         }
@@ -302,6 +305,7 @@ impl OnlyFlags {
                     pins,
                     folders: Some(folders),
                     names_cids: !wanted.cids.is_empty(),
+                    selection: format!("{:?}", (&self.only, &self.only_name, &self.only_meta)),
                 });
             }
         }

@@ -310,10 +310,22 @@ impl Cluster {
         folder.filter(|folder| self.0.leader.has_due_version(folder))
     }
 
-    /// Describes the version without a pin because of which the due ones stay.
+    /// Returns the version without a pin because of which the due ones stay.
+    pub(crate) fn holding_version(
+        &self,
+        state: &dyn StateRead,
+        folder: &Folder,
+    ) -> Result<Option<u64>, StoreError> {
+        match self.0.leader.has_due_version(folder) {
+            true => counted_without_pin(state, &folder.0),
+            false => Ok(None),
+        }
+    }
+
+    /// Describes the result of [`Self::holding_version`].
     pub(crate) async fn hold_of_retention(&self, key: &str) -> Option<String> {
-        let Folder(folder) = self.due_folder(key)?;
-        let found = self.read_state(move |state| counted_without_pin(state, &folder));
+        let (folder, cluster) = (self.due_folder(key)?, self.clone());
+        let found = self.read_state(move |state| cluster.holding_version(state, &folder));
         let (name, number) = (label(key), found.await.ok()??);
         Some(format!(
             "{name}@{number} has no pin of its own, so older versions stay in its place"

@@ -97,8 +97,8 @@ pub(crate) struct Observer {
     has_metrics: AtomicBool,
     /// Members that have not responded to a request for a client, with the end of the request.
     silent: Mutex<BTreeMap<PeerId, Instant>>,
-    /// Whether they have changed since the latest observation began.
-    has_silence_changed: AtomicBool,
+    /// Whether they or the unfinished restores have changed since the latest observation began.
+    is_outdated: AtomicBool,
     /// Last time at which a request for a status asked all members.
     probed_at: Mutex<Option<Instant>>,
     pub(super) history: History,
@@ -135,7 +135,7 @@ impl Default for Observer {
             latest: Mutex::default(),
             has_metrics: AtomicBool::new(false),
             silent: Mutex::default(),
-            has_silence_changed: AtomicBool::new(false),
+            is_outdated: AtomicBool::new(false),
             probed_at: Mutex::default(),
             history: History::default(),
             state: tokio::sync::Mutex::new(ObserverState {
@@ -342,7 +342,7 @@ impl Cluster {
         let has_new_damage =
             self.damage_problem().is_some() && self.latest_problems().is_some_and(is_whole);
         self.probe_members(|_| true).await;
-        let has_changed = self.0.observer.has_silence_changed.load(Ordering::Relaxed);
+        let has_changed = self.0.observer.is_outdated.load(Ordering::Relaxed);
         match has_changed || is_counted || was_starting || has_new_damage {
             true => self.observe(Duration::ZERO).await,
             false => self.observe(OBSERVATION_AGE_MAX).await,
@@ -403,8 +403,13 @@ impl Cluster {
         let before = Vec::from_iter(known.keys().cloned());
         known.retain(|peer, _| is_open(peer) && !asked.contains(&peer));
         known.extend(silent);
-        let has_changed = &self.0.observer.has_silence_changed;
+        let has_changed = &self.0.observer.is_outdated;
         has_changed.fetch_or(!known.keys().eq(&before), Ordering::Relaxed);
+    }
+
+    /// Lets the next overview show a change that a client has just made.
+    pub(crate) fn outdate_overview(&self) {
+        (self.0.observer.is_outdated).store(true, Ordering::Relaxed);
     }
 
     /// Returns whether a member has a valid ping, and has not been silent since.
@@ -426,7 +431,7 @@ impl Cluster {
             return latest;
         }
         self.report_damage();
-        let has_changed = &self.0.observer.has_silence_changed;
+        let has_changed = &self.0.observer.is_outdated;
         has_changed.store(false, Ordering::Relaxed);
         let observation = Arc::new(self.observe_now(&mut state).await);
         *self.0.observer.latest.lock() = Some(observation.clone());

@@ -113,7 +113,11 @@ fn read_records(
     index: u64,
     is_latest: bool,
 ) -> Result<(Vec<RecordLine>, Option<RecordPosition>), StoreError> {
-    let Some(kind) = Kind::ALL.get(number) else {
+    let Some(kind) = Kind::ALL
+        .iter()
+        .filter(|kind| kind.is_in_backups)
+        .nth(number)
+    else {
         let header = StateHeader::load(state)?;
         let cluster = header.cluster.map(|id| id.to_string()).unwrap_or_default();
         let summary = BackupSummary::new(cluster, index, header.live_pins, is_latest);

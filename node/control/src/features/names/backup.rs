@@ -16,7 +16,7 @@ use ipfs_cluster_runtime::env::wall_clock;
 use super::{Names, keys::check_label};
 use crate::{
     cluster::{ClusterError, RequestError},
-    features::restore::is_unclaimed,
+    features::restore::needs_claim,
 };
 
 fn decode(field: &str, text: &str) -> Result<Vec<u8>, RequestError> {
@@ -120,7 +120,7 @@ impl Names {
             return Ok(());
         };
         let is_due = self.0.read_state(move |state| match name.claimed_root() {
-            Some(root) => is_unclaimed(state, root, &Owner::Name(name.id.clone()), name.tenant()),
+            Some(root) => needs_claim(state, root, &Owner::Name(name.id.clone()), name.tenant()),
             None => Ok(false),
         });
         match is_due.await? && self.0.has_claims().await? {

@@ -6,7 +6,7 @@ use super::{change::ClaimChange, folders::take_metadata, store};
 use crate::{
     catalog::FORMER_ROOT_MS,
     claim::{Claim, Owner},
-    command::LEVEL_TENANTS,
+    command::{LEVEL_RESTORES, LEVEL_TENANTS},
     id::{Cid, PeerId},
     limits::TENANT_REQUESTS_PER_PIN_MAX,
     name::Name,
@@ -34,17 +34,22 @@ impl CommandContext<'_> {
         let root = name.claimed_root();
         let sequence = |name: &Name| name.record.as_ref().map(|record| record.sequence);
         let is_published = old.as_ref().and_then(sequence) != sequence(&name);
-        // A renewal must not take over the factors of other owners.
-        if let Some(cid) = root
-            && (is_published || self.claim(&cid, &owner)?.is_none())
-        {
-            match name
-                .tenant()
-                .filter(|_| self.header.feature_level >= LEVEL_TENANTS)
+        let tenant = name
+            .tenant()
+            .filter(|_| self.header.feature_level >= LEVEL_TENANTS);
+        if let Some(cid) = root {
+            let is_restored = !is_published
+                && self.header.feature_level >= LEVEL_RESTORES
+                && query::has_stand_in(self.tx, tenant, &cid)?;
+            // A forced target must not keep content beyond the quota.
+            let paid = tenant.map(|tenant| query::tenant_claim(self.tx, tenant, &cid));
+            // A renewal must not take over the factors of other owners.
+            if (is_published || is_restored || self.claim(&cid, &owner)?.is_none())
+                && paid.transpose()?.is_none_or(|paid| paid.is_some())
+                && let Some(change) =
+                    self.claim_like_pin(owner.clone(), &cid, None, tenant, is_restored)?
             {
-                // A forced target must not keep content beyond the quota.
-                Some(tenant) if query::tenant_claim(self.tx, tenant, &cid)?.is_none() => {}
-                tenant => self.claim_pinned(owner.clone(), &cid, None, tenant)?,
+                self.change_claims(&cid, change)?;
             }
         }
         let former = old.and_then(|old| old.claimed_root().zip(old.record));
@@ -76,7 +81,7 @@ impl CommandContext<'_> {
     }
 
     /// Returns the change for [`Self::claim_pinned`]. It ends the claims that stand in for the owner.
-    /// A restored version takes only the needs of the saved records, because those of other owners end with their claims.
+    /// A restored record takes only the needs of the saved records, because those of other owners end with their claims.
     pub(super) fn claim_like_pin(
         &self,
         owner: Owner,

@@ -7,8 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::{
     command::{
-        Command, CommandBatch, ENTRY_FORMAT, FEATURE_LEVEL_MAX, LEVEL_CLAIMS, LEVEL_REVISIONS,
-        Outcome,
+        CommandBatch, ENTRY_FORMAT, FEATURE_LEVEL_MAX, LEVEL_CLAIMS, LEVEL_REVISIONS, Outcome,
     },
     id::LogIndex,
     limits::ENTRY_BYTES_MAX,
@@ -75,11 +74,17 @@ fn recorded_versions_lead_to_recorded_hashes() {
     check_log(include_str!("log-level-21.txt"));
 }
 
+#[test]
+fn recorded_revisions_lead_to_recorded_hashes() {
+    check_log(include_str!("log-level-22.txt"));
+}
+
 /// A new level needs a further log, whose test takes over the assertion.
 #[test]
 fn highest_level_has_a_recorded_log() {
-    let levels = check_log(include_str!("log-level-22.txt"));
-    for level in LEVEL_CLAIMS..=FEATURE_LEVEL_MAX {
+    let levels = check_log(include_str!("log-level-23.txt"));
+    // That level has no command of its own.
+    for level in (LEVEL_CLAIMS..=FEATURE_LEVEL_MAX).filter(|level| *level != LEVEL_REVISIONS) {
         assert!(
             levels.contains(&level),
             "no recorded command has feature level {level}; see \"Stay compatible\" in CONTRIBUTING.md"
@@ -102,12 +107,7 @@ fn check_log(log: &str) -> BTreeSet<u32> {
         assert_eq!(format!("{:016x}", applied.hash), hash, "entry {index}");
         for (sent, outcome) in entry.commands.iter().zip(&applied.outcomes) {
             if matches!(outcome, Outcome::Applied { .. }) {
-                levels.insert(match sent.command {
-                    Command::RaiseFeatureLevel {
-                        level: LEVEL_REVISIONS,
-                    } => LEVEL_REVISIONS,
-                    ref command => command.feature_level(),
-                });
+                levels.insert(sent.command.feature_level());
             }
         }
     }

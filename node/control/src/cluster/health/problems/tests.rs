@@ -379,6 +379,7 @@ fn add_problem(code: ProblemCode, s: &mut Situation) {
         | ProblemCode::CatalogStale
         | ProblemCode::CatalogTooLarge
         | ProblemCode::FolderIncomplete
+        | ProblemCode::RestoreUnfinished
         | ProblemCode::ShardsMissing
         | ProblemCode::OpenApi => {
             let hint = "publish it again, or let the cluster sign it: ipfs-cluster-ctl key import";

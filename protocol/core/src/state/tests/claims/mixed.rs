@@ -30,6 +30,7 @@ use crate::{
     records::{
         RecordChange,
         limited_token::{LimitedToken, LimitedTokenChange},
+        restore::{RestoreChange, UnfinishedRestore},
     },
     state::{EntryResult, StateHeader, query},
     tenant::{Tenant, TenantAction, TenantChange},
@@ -180,6 +181,11 @@ pub(in crate::state::tests) fn log() -> Vec<(CommandBatch, EntryResult)> {
         let (id, n, now) = draw(runner, (1..9u64, DATA, 0..900u64));
         state.run(super::links::upload(id, n, now));
         state.run(super::messages::deploy(n, "message"));
+        let restore = match draw(runner, (0..3, select(&["a", "a1", "b"][..]))) {
+            (0, id) => RestoreChange::End(id.to_owned()),
+            (_, id) => RestoreChange::Begin(id.to_owned(), "copy".to_owned()),
+        };
+        state.run(RecordChange::new::<UnfinishedRestore>(&restore).into());
     }
     history.state.log
 }

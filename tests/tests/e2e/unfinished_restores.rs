@@ -1,0 +1,123 @@
+//! The overview warns of a restore that has not brought back everything.
+
+use std::{
+    fs,
+    io::Write,
+    process::{Command, Stdio},
+};
+
+use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, http};
+
+use crate::{owners::run, run_test};
+
+const WARNING: &str = "is unfinished";
+
+fn warns(peer: &Peer) -> bool {
+    peer.ctl(&["overview"]).1.contains(WARNING)
+}
+
+#[test]
+fn killed_restore_warns_until_its_repetition() {
+    run_test(async {
+        let (cluster, dir) = (
+            Cluster::start(Setup::with_peers(1)).await,
+            tempfile::tempdir().unwrap(),
+        );
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        for name in ["a", "b"] {
+            http::add(peer.rest_port(), &format!("name={name}"), name.as_bytes()).await;
+        }
+        run(peer, 0, &format!("backup {path}/list"));
+        run(peer, 0, &format!("backup --content {path}/copy"));
+
+        let mut heir = Cluster::start(Setup::with_peers(2)).await;
+        run(&heir.peers[0], 0, &format!("restore --dry-run {path}/copy"));
+        assert!(!warns(&heir.peers[0]));
+        let host = format!("/ip4/127.0.0.1/tcp/{}", heir.peers[0].rest_port());
+        let mut restore = Command::new(binary::ctl())
+            .args([
+                "--host",
+                &host,
+                "restore",
+                "-",
+                "--records",
+                &format!("{path}/list.records"),
+            ])
+            .stdin(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let list = fs::read_to_string(dir.path().join("list")).unwrap();
+        writeln!(
+            restore.stdin.as_ref().unwrap(),
+            "{}",
+            list.lines().next().unwrap()
+        )
+        .unwrap();
+        heir.peers[1].wait_for_ctl(&["overview"], WARNING).await;
+        restore.kill().unwrap();
+        restore.wait().unwrap();
+        heir.peers.iter_mut().for_each(Peer::kill);
+        heir.restart_all().await;
+        heir.wait_until_connected().await;
+        let new = &heir.peers[0];
+        run(new, 0, "health ready --wait 2m");
+        assert!(warns(new));
+
+        // Neither a part nor another backup has the rest.
+        run(peer, 0, &format!("backup --content --name a {path}/part"));
+        run(new, 0, &format!("restore {path}/part"));
+        run(new, 0, &format!("restore --only-name a {path}/copy"));
+        run(new, 0, &format!("backup {path}/other"));
+        let records = fs::read_to_string(dir.path().join("other.records")).unwrap();
+        assert!(!records.contains("restore"), "{records}");
+        run(new, 0, &format!("restore {path}/other"));
+        assert!(warns(new));
+        run(new, 0, &format!("restore {path}/list"));
+        assert!(!warns(new));
+    });
+}
+
+#[test]
+fn refused_restore_warns_until_it_is_abandoned() {
+    run_test(async {
+        let (cluster, dir) = (
+            Cluster::start(Setup::with_peers(1)).await,
+            tempfile::tempdir().unwrap(),
+        );
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        let cid = http::add(peer.rest_port(), "name=a", b"a").await;
+        run(peer, 0, &format!("backup {path}/list"));
+        run(peer, 0, &format!("backup --content {path}/copy"));
+        let heir = Cluster::start(Setup::with_peers(1)).await;
+        let new = &heir.peers[0];
+        fs::write(dir.path().join("cut"), "").unwrap();
+        fs::copy(
+            dir.path().join("list.records"),
+            dir.path().join("cut.records"),
+        )
+        .unwrap();
+        for (code, restore) in [
+            (4, "--replication 2 copy"),
+            (4, "--replication 2 --only-name a copy"),
+            (1, "cut"),
+        ] {
+            let (flags, file) = restore.split_at(restore.rfind(' ').map_or(0, |at| at + 1));
+            let printed = run(new, code, &format!("restore {flags}{path}/{file}"));
+            assert!(printed.contains("restore --abandon"), "{printed}");
+            let overview = run(new, 4, "overview --check");
+            assert!(
+                overview.contains(&format!("{path}/{file} (begun ")),
+                "{overview}"
+            );
+            run(new, 1, &format!("restore --abandon {path}/{file}"));
+            run(new, 0, "restore --abandon");
+            assert!(!warns(new));
+        }
+        run(new, 1, "restore");
+        run(peer, 0, "key gen blog");
+        run(peer, 0, &format!("backup --content {path}/copy"));
+        run(new, 1, &format!("--tenant typo restore {path}/copy"));
+        assert!(!warns(new));
+        assert!(!run(new, 0, "pin ls").contains(&cid));
+    });
+}
