@@ -62,6 +62,9 @@ pub(super) struct SyncPlan {
     /// Rules of the pins in the file whose placement another owner decides.
     #[serde(skip)]
     pub(super) other_rules: HashMap<Cid, Option<String>>,
+    /// Rules of the claims that stay unchanged.
+    #[serde(skip)]
+    pub(super) unchanged_rules: Vec<(Cid, String)>,
     /// Whether lists have their own claims.
     #[serde(skip)]
     pub(super) has_claims: bool,
@@ -170,7 +173,11 @@ impl SyncPlan {
                     weaker: weaker_options(&changed, &pin),
                     ..changed.into()
                 }),
-                None => self.unchanged += 1,
+                None => {
+                    self.unchanged += 1;
+                    self.unchanged_rules
+                        .extend(rules_of(&pin).map(|rules| (pin.cid, rules.to_owned())));
+                }
             },
         }
     }
@@ -238,8 +245,14 @@ impl SyncPlan {
     }
 
     pub(super) fn warn_of_ignored_rules(&self) {
-        for PlannedPin { cid, pin, .. } in self.add.iter().chain(&self.change) {
-            if let (Some(wanted), Some(rules)) = (rules_of(pin), self.other_rules.get(cid))
+        let planned = self.add.iter().chain(&self.change);
+        let planned = planned.filter_map(|planned| Some((&planned.cid, rules_of(&planned.pin)?)));
+        let unchanged = self
+            .unchanged_rules
+            .iter()
+            .map(|(cid, rules)| (cid, rules.as_str()));
+        for (cid, wanted) in planned.chain(unchanged) {
+            if let Some(rules) = self.other_rules.get(cid)
                 && rules.as_deref() != Some(wanted)
             {
                 eprintln!(
