@@ -50,18 +50,27 @@ pub struct SavedPin {
 }
 
 impl SavedPin {
-    /// Returns the options of the operator if their rules limit a claim with the factor -1. They have to return first.
+    /// Returns the options of the operator if they overrule the placement of another claim: its factor -1, or its rules.
+    /// They have to return first.
     #[doc(hidden)]
     #[must_use]
     pub fn earlier_rules(&self) -> Option<&PinSpec> {
+        let own = self.operator.as_ref()?;
         let is_everywhere = |spec: &PinSpec| spec.holders() == Holders::Everywhere;
-        let is_limited = !is_everywhere(&self.pin.spec)
-            && self.claims.iter().any(|claim| is_everywhere(&claim.spec));
-        if is_limited {
-            self.operator.as_ref()
-        } else {
-            None
+        let rules = own.placement().rules;
+        // An earlier factor -1 has overruled the rules of the operator.
+        if is_everywhere(&self.pin.spec) && !rules.is_empty() {
+            return None;
         }
+        let is_overruled = |other: &PinSpec| {
+            let theirs = other.placement().rules;
+            is_everywhere(other) && !is_everywhere(&self.pin.spec)
+                || !theirs.is_empty() && theirs != rules
+        };
+        self.claims
+            .iter()
+            .any(|claim| is_overruled(&claim.spec))
+            .then_some(own)
     }
 
     /// Divides a pin. Without claims, it belongs to the operator.

@@ -239,6 +239,13 @@ fn sharded_content_gets_no_more_copies_than_peers() {
         ctl(new, 0, &format!("pin set {root} --name other"));
         ctl(peer, 0, &format!("pin set {root} --replication 1"));
         ctl(peer, 0, &format!("pin set {root} --replication 2"));
+
+        // The parts of a denied root stay away, too.
+        ctl(peer, 0, &format!("deny add --unpin {root}"));
+        for backup in ["list", "copy"] {
+            ctl(peer, 2, &format!("restore {path}/{backup}"));
+            assert_eq!(ctl(peer, 0, "pin ls"), "");
+        }
     });
 }
 
@@ -271,5 +278,40 @@ fn name_takes_over_a_stronger_restored_claim() {
         assert!(ctl(new, 0, "pin ls").contains("2--2"));
         ctl(new, 0, "key rm --force blog");
         assert_eq!(ctl(new, 0, "pin ls"), "");
+    });
+}
+
+#[test]
+fn overruled_rules_do_not_hold_up_a_restore() {
+    run_test(async {
+        let (cluster, dir) = (two_regions().await, tempfile::tempdir().unwrap());
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        let mut cids = Vec::new();
+        for query in ["replication=1", "replication=-1"] {
+            cids.push(http::add(peer.rest_port(), query, query.as_bytes()).await);
+        }
+        fs::write(dir.path().join("cids"), cids.join("\n")).unwrap();
+        for _ in 0..2 {
+            let synced = ctl(
+                peer,
+                0,
+                &format!("pin sync --on region=us --yes {path}/cids"),
+            );
+            assert_eq!(synced.matches("keeps the placement").count(), 2, "{synced}");
+        }
+        ctl(peer, 0, &format!("backup --content {path}/copy"));
+        let heir = Cluster::start(Setup::with_peers(1)).await;
+        until_available(&heir).await;
+        for flag in ["--dry-run ", ""] {
+            ctl(
+                &heir.peers[0],
+                0,
+                &format!("restore --replication 1 {flag}{path}/copy"),
+            );
+        }
+        for cid in cids {
+            let pin = until(&heir.peers[0], &format!("/allocations/{cid}"), |_| true).await;
+            assert_eq!(pin["claims"]["count"], 2, "{pin}");
+        }
     });
 }

@@ -7,7 +7,10 @@ use ipfs_cluster_protocol::{
     state::{query, restore::SavedPin},
 };
 
-use super::{BulkRun, ChangeEffect, PinChange, compare::KnownPin};
+use super::{
+    BulkRun, ChangeEffect, PinChange,
+    compare::{KnownPin, has_expired},
+};
 use crate::cluster::ClusterError;
 
 impl BulkRun {
@@ -17,7 +20,9 @@ impl BulkRun {
         mut saved: SavedPin,
         pin: &KnownPin,
     ) -> Result<ChangeEffect, ClusterError> {
-        let has_earlier_rules = saved.earlier_rules().is_some();
+        let has_earlier_rules = saved
+            .earlier_rules()
+            .is_some_and(|own| !has_expired(own, self.now));
         let (own, mut claims) = (saved.operator_pin(), std::mem::take(&mut saved.claims));
         claims.retain(|claim| claim.is_restorable(self.now));
         let missing = self.cluster.read_state(move |state| {
@@ -26,6 +31,12 @@ impl BulkRun {
             ))
         });
         let mut missing = missing.await?;
+        if let Some(denial) = self.drop_denied_parts(&mut missing)
+            && missing.is_empty()
+            && own.is_none()
+        {
+            return Err(denial);
+        }
         let is_changed = !missing.is_empty();
         if self.options.dry_run && is_changed {
             let is_partial = *pin == KnownPin::Absent || has_earlier_rules;
@@ -61,6 +72,19 @@ impl BulkRun {
             ChangeEffect::Unchanged if is_changed => ChangeEffect::Applied,
             effect => effect,
         })
+    }
+
+    /// Removes the claims of denied roots on their parts, and returns one of the denials.
+    fn drop_denied_parts(&self, claims: &mut Vec<Claim>) -> Option<ClusterError> {
+        let denial = |claim: &Claim| match &claim.owner {
+            Owner::Root(root) => self.cluster.0.ipfs.denylist().check_cid(root).err(),
+            _ => None,
+        };
+        let dropped = claims.extract_if(.., |claim| denial(claim).is_some());
+        dropped
+            .last()
+            .and_then(|claim| denial(&claim))
+            .map(Into::into)
     }
 
     /// Checks the pin that all claims of a line make, because a dry run does not write the earlier ones.
