@@ -22,7 +22,7 @@ use ipfs_cluster_ctl::files::{
     pin_list::{ListError, ListWriter, Selection},
 };
 use ipfs_cluster_protocol::{
-    api::backup::RecordBackup,
+    api::backup::{RecordBackup, RestoreOptions},
     api::pin::{Pin, PinOptions},
     api::time::Time,
     export::parse_reader,
@@ -136,6 +136,15 @@ pub(crate) struct RestoreArgs {
     abandon: bool,
 }
 
+impl RestoreArgs {
+    fn options(&self) -> RestoreOptions {
+        let mut options = RestoreOptions::default();
+        (options.overwrite, options.dry_run) = (self.overwrite, self.dry_run);
+        options.revoked_tokens = self.revoked_tokens;
+        options
+    }
+}
+
 /// Pins that a peer sends.
 struct Pins {
     chunks: BoxStream<'static, Result<Bytes, Error>>,
@@ -240,13 +249,14 @@ impl CommandContext {
         if files.contains(&"-".into()) {
             output::require_open()?;
         }
+        let is_restoring = self.warn_of_unfinished_restore().await;
         let (mut records, chunks) = match self.client.full_backup().await {
             Err(error) if is_older_peer(&error) => return self.backup_of_older_peer(&args).await,
             backup => backup?,
         };
         self.select_records(&mut records)?;
         records.summary.tenant.clone_from(&self.tenant);
-        earlier::keep(&args, Some(&records.summary))?;
+        earlier::keep(&args, Some(&records.summary), is_restoring)?;
         let (index, count) = (records.summary.index, Some(records.summary.pins));
         let pins = Pins {
             chunks,
@@ -263,7 +273,7 @@ impl CommandContext {
         // A site or a name follows its pin, so this order includes the pins of all of them.
         let lists = Lists::fetch(&self.client).await?;
         let chunks = self.client.backup().await?.boxed();
-        earlier::keep(args, None)?;
+        earlier::keep(args, None, false)?;
         let (index, count) = (self.client.last_index(), None);
         let pins = Pins {
             chunks,
@@ -454,7 +464,11 @@ impl CommandContext {
         let mut unfinished = Unfinished::default();
         let is_cut = matches!(origin, Some((_, Fit::CutOff)));
         if let Some((start, fit)) = origin {
-            let selection = if fit == Fit::Replaced { "pins" } else { "" };
+            let selection = if fit == Fit::Replaced {
+                "without its records"
+            } else {
+                ""
+            };
             unfinished = self.begin_restore(start, selection, args.dry_run).await?;
         }
         let exit = self.send_list(&args, records, former).await;
@@ -473,13 +487,19 @@ impl CommandContext {
         exit
     }
 
-    /// Sends the pins, and then the records.
+    /// Sends the tenants, the pins, and then the other records.
     async fn send_list(
         &self,
         args: &RestoreArgs,
         mut records: Option<RecordBackup>,
         mut former: FormerFiles,
     ) -> Result<ExitReason, CommandError> {
+        if let Some(records) = &records {
+            match self.restore_tenants(records, args.options()).await {
+                Err(error) if is_older_peer(&error) => {}
+                restored => restored?,
+            }
+        }
         let job = BulkJob {
             action: BulkAction::Restore,
             options: PinOptions::default(),

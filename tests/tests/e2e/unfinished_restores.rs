@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::Write,
-    process::{Command, Stdio},
+    process::{Child, Command, Stdio},
 };
 
 use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, http};
@@ -14,6 +14,16 @@ const WARNING: &str = "is unfinished";
 
 fn warns(peer: &Peer) -> bool {
     peer.ctl(&["overview"]).1.contains(WARNING)
+}
+
+fn start(peer: &Peer, args: &[&str]) -> Child {
+    let host = format!("/ip4/127.0.0.1/tcp/{}", peer.rest_port());
+    let mut command = Command::new(binary::ctl());
+    command
+        .env_clear()
+        .args(["--host", &host, "restore"])
+        .args(args);
+    command.stdin(Stdio::piped()).spawn().unwrap()
 }
 
 #[test]
@@ -27,25 +37,17 @@ fn killed_restore_warns_until_its_repetition() {
         for name in ["a", "b"] {
             http::add(peer.rest_port(), &format!("name={name}"), name.as_bytes()).await;
         }
+        run(peer, 0, "tenant create alice --max-size 1GB");
         run(peer, 0, &format!("backup {path}/list"));
         run(peer, 0, &format!("backup --content {path}/copy"));
 
         let mut heir = Cluster::start(Setup::with_peers(2)).await;
         run(&heir.peers[0], 0, &format!("restore --dry-run {path}/copy"));
         assert!(!warns(&heir.peers[0]));
-        let host = format!("/ip4/127.0.0.1/tcp/{}", heir.peers[0].rest_port());
-        let mut restore = Command::new(binary::ctl())
-            .args([
-                "--host",
-                &host,
-                "restore",
-                "-",
-                "--records",
-                &format!("{path}/list.records"),
-            ])
-            .stdin(Stdio::piped())
-            .spawn()
-            .unwrap();
+        let mut restore = start(
+            &heir.peers[0],
+            &["-", "--records", &format!("{path}/list.records")],
+        );
         let list = fs::read_to_string(dir.path().join("list")).unwrap();
         writeln!(
             restore.stdin.as_ref().unwrap(),
@@ -54,6 +56,9 @@ fn killed_restore_warns_until_its_repetition() {
         )
         .unwrap();
         heir.peers[1].wait_for_ctl(&["overview"], WARNING).await;
+        heir.peers[1]
+            .wait_for_ctl(&["tenant", "ls"], "1.0 GB")
+            .await;
         restore.kill().unwrap();
         restore.wait().unwrap();
         heir.peers.iter_mut().for_each(Peer::kill);
@@ -67,11 +72,14 @@ fn killed_restore_warns_until_its_repetition() {
         run(peer, 0, &format!("backup --content --name a {path}/part"));
         run(new, 0, &format!("restore {path}/part"));
         run(new, 0, &format!("restore --only-name a {path}/copy"));
-        run(new, 0, &format!("backup {path}/other"));
+        assert!(run(new, 0, &format!("backup {path}/other")).contains(WARNING));
+        assert!(run(new, 0, &format!("backup {path}/other")).contains("other.old-"));
+        assert!(run(new, 0, &format!("export {path}/export")).contains(WARNING));
         let records = fs::read_to_string(dir.path().join("other.records")).unwrap();
         assert!(!records.contains("restore"), "{records}");
         run(new, 0, &format!("restore {path}/other"));
         assert!(warns(new));
+        run(new, 1, "--tenant alice restore --abandon");
         run(new, 0, &format!("restore {path}/list"));
         assert!(!warns(new));
     });
@@ -106,7 +114,8 @@ fn refused_restore_warns_until_it_is_abandoned() {
             assert!(printed.contains("restore --abandon"), "{printed}");
             let overview = run(new, 4, "overview --check");
             assert!(
-                overview.contains(&format!("{path}/{file} (begun ")),
+                overview.contains(&format!("/{file}"))
+                    && overview.contains("--only-name a") == flags.contains("--only-name a"),
                 "{overview}"
             );
             run(new, 1, &format!("restore --abandon {path}/{file}"));
@@ -114,10 +123,28 @@ fn refused_restore_warns_until_it_is_abandoned() {
             assert!(!warns(new));
         }
         run(new, 1, "restore");
-        run(peer, 0, "key gen blog");
+        run(
+            peer,
+            0,
+            "deny add bafkreigawlbrb5yu4bim7kwm2axk7g6barnwe5wfceir52uacugzqtycoi",
+        );
         run(peer, 0, &format!("backup --content {path}/copy"));
         run(new, 1, &format!("--tenant typo restore {path}/copy"));
         assert!(!warns(new));
         assert!(!run(new, 0, "pin ls").contains(&cid));
+
+        // A later run can lack what the refused one has.
+        run(new, 4, &format!("restore --replication 2 {path}/copy"));
+        run(peer, 0, "pin rm a");
+        http::add(peer.rest_port(), "name=b", b"b").await;
+        run(peer, 0, &format!("backup --content {path}/copy"));
+        run(new, 0, &format!("restore {path}/copy"));
+        let overview = run(new, 4, "overview --check");
+        let named = overview
+            .split_whitespace()
+            .find(|word| word.contains("/copy/backups/"))
+            .unwrap();
+        run(new, 0, &format!("restore {named}"));
+        assert!(!warns(new) && run(new, 0, "pin ls").contains(&cid));
     });
 }

@@ -18,15 +18,22 @@ use super::{
 use crate::exit::CommandError;
 
 const UNKNOWN: &str = "a cluster that may be another one";
+const RESTORED: &str = "a state that the unfinished restore may need";
 
 /// Copies all parts of such a backup to `FILE.old-HASH`. Older peers send no summary.
-pub(super) fn keep(args: &BackupArgs, new: Option<&BackupSummary>) -> Result<(), CommandError> {
+/// During a restore, the new backup continues none.
+pub(super) fn keep(
+    args: &BackupArgs,
+    new: Option<&BackupSummary>,
+    is_restoring: bool,
+) -> Result<(), CommandError> {
     let records = FILE.path(args.records.as_deref(), &args.file);
     let expects_records = new.is_some() && args.records.is_none() && !is_stream(&args.file);
     let (origin, hashed) = if has_content(&records) {
         match (read_records(&records), new) {
             (Ok((old, _)), Some(new)) => match conflict(&old.summary, new) {
                 Some(conflict) => (conflict.to_string(), &records),
+                None if is_restoring => (RESTORED.to_owned(), &records),
                 None => return Ok(()),
             },
             _ => (UNKNOWN.to_owned(), &records),

@@ -22,7 +22,7 @@ use ipfs_cluster_protocol::{
         version::Version,
     },
     site::Site,
-    tenant::command_of,
+    tenant::{Tenant, command_of},
     units::format_count,
 };
 use sha2::{Digest, Sha256};
@@ -240,6 +240,27 @@ pub(super) fn existing(count: u64) -> String {
     }
 }
 
+fn print_counts<'a>(
+    records: impl Iterator<Item = &'a SavedRecord>,
+    result: &RestoreResult,
+    options: RestoreOptions,
+) {
+    let verb = if options.dry_run { "would be " } else { "" };
+    for (kind, all) in count_kinds(records) {
+        let count = result.restored.get(kind).unwrap_or(&0);
+        let is_explained = !result.errors.is_empty()
+            || kind.ends_with("token") && !result.revoked_tokens.is_empty();
+        let rest = match is_explained {
+            true => String::new(),
+            false => existing(all.saturating_sub(*count)),
+        };
+        eprintln!(
+            "{count} of {all} {}s {verb}restored{rest}.",
+            printable(kind)
+        );
+    }
+}
+
 impl CommandContext {
     /// Removes the records that `restore` and `import` leave out.
     pub(in crate::cmd) fn prepare_records(
@@ -255,6 +276,25 @@ impl CommandContext {
         Ok(())
     }
 
+    /// Precedes the pins, which would create their tenants without quotas. [`Self::restore_records`] repeats a rejected one.
+    pub(in crate::cmd) async fn restore_tenants(
+        &self,
+        backup: &RecordBackup,
+        options: RestoreOptions,
+    ) -> Result<(), Error> {
+        let mut tenants = RecordBackup::without_records(backup.summary.clone());
+        tenants.records.extend(
+            backup
+                .records
+                .iter()
+                .filter(|record| record.kind == Tenant::NOUN)
+                .cloned(),
+        );
+        let result = self.client.restore_records(&tenants, options).await?;
+        print_counts(tenants.records.iter(), &result, options);
+        Ok(())
+    }
+
     /// Restores prepared records, and prints the changes. The caller reports those that stay missing.
     pub(in crate::cmd) async fn restore_records(
         &self,
@@ -262,20 +302,11 @@ impl CommandContext {
         options: RestoreOptions,
     ) -> Result<RestoreResult, Error> {
         let result = self.client.restore_records(backup, options).await?;
-        let verb = if options.dry_run { "would be " } else { "" };
-        for (kind, all) in count_kinds(backup.records.iter()) {
-            let count = result.restored.get(kind).unwrap_or(&0);
-            let is_explained = !result.errors.is_empty()
-                || kind.ends_with("token") && !result.revoked_tokens.is_empty();
-            let rest = match is_explained {
-                true => String::new(),
-                false => existing(all.saturating_sub(*count)),
-            };
-            eprintln!(
-                "{count} of {all} {}s {verb}restored{rest}.",
-                printable(kind)
-            );
-        }
+        let others = backup
+            .records
+            .iter()
+            .filter(|record| record.kind != Tenant::NOUN);
+        print_counts(others, &result, options);
         warn_of_catalogs(&result.restored);
         warn_of_excess_versions(&result.folders);
         if !options.dry_run
@@ -297,10 +328,7 @@ impl CommandContext {
         backup: &RecordBackup,
         args: &RestoreArgs,
     ) -> Result<(), Error> {
-        let mut options = RestoreOptions::default();
-        (options.overwrite, options.dry_run) = (args.overwrite, args.dry_run);
-        options.revoked_tokens = args.revoked_tokens;
-        let result = self.restore_records(backup, options).await?;
+        let result = self.restore_records(backup, args.options()).await?;
         if !result.revoked_tokens.is_empty() {
             eprintln!(
                 "These tokens may have been revoked, and return only with --revoked-tokens: {}",

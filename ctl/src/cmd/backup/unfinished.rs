@@ -2,11 +2,14 @@
 //!
 //! The overview warns in between, also if this process dies.
 
-use std::path::{self, Path};
+use std::path::Path;
 
 use ipfs_cluster_ctl::client::{Client, Error};
 use ipfs_cluster_protocol::{
-    api::backup::{RecordBackup, RestoreStart},
+    api::{
+        backup::{RecordBackup, RestoreStart},
+        overview::ProblemCode,
+    },
     records::restore::BACKUP_BYTES_MAX,
 };
 use sha2::{Digest, Sha256};
@@ -15,6 +18,7 @@ use super::{is_older_peer, is_stream};
 use crate::{
     cmd::CommandContext,
     exit::{CommandError, ExitReason},
+    output::table::printable,
 };
 
 /// Restore with the ID under which the cluster knows it. It has none in a dry run, and while a peer has an older version.
@@ -25,9 +29,10 @@ fn short_hash(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..8])
 }
 
-/// Describes the restore of a whole backup. Its path can differ in a repetition, but another backup can have fewer pins or records.
+/// Describes the restore of a whole backup. Its path can differ in a repetition.
+/// Another backup is no repetition, because even a later one at the same path can lack what this one has.
 pub(in crate::cmd) fn whole_restore(path: &Path, records: &RecordBackup) -> RestoreStart {
-    let backup = match path::absolute(path) {
+    let backup = match path.canonicalize() {
         Ok(absolute) if path.is_dir() || !is_stream(path) => absolute.display().to_string(),
         _ => "a piped backup".to_owned(),
     };
@@ -53,7 +58,12 @@ impl CommandContext {
         }
         if self.tenant.is_some() || !selection.is_empty() {
             start.id += &short_hash(&format!("{:?} {selection}", self.tenant));
-            start.backup.insert_str(0, "a part of ");
+            // Other logins must not learn the names of the pins of a tenant.
+            start.backup += &match (&self.tenant, selection) {
+                (None, _) => format!(" {selection}"),
+                (Some(tenant), "") => format!(" for tenant {tenant}"),
+                (Some(tenant), _) => format!(" for a part of tenant {tenant}"),
+            };
         }
         let end = start.backup.floor_char_boundary(BACKUP_BYTES_MAX);
         start.backup.truncate(end);
@@ -63,8 +73,30 @@ impl CommandContext {
         }
     }
 
+    /// Tells that a new backup may have less than the one from which the cluster is being restored. Returns whether it has warned.
+    pub(in crate::cmd) async fn warn_of_unfinished_restore(&self) -> bool {
+        let overview = self.as_operator().client.overview().await;
+        let mut problems = overview.into_iter().flat_map(|overview| overview.problems);
+        let found = problems.find(|problem| problem.code == ProblemCode::RestoreUnfinished);
+        found
+            .inspect(|problem| {
+                eprintln!(
+                    "warning: {}; keep your earlier backup",
+                    printable(&problem.message)
+                )
+            })
+            .is_some()
+    }
+
     pub(super) async fn abandon_restores(&self) -> Result<ExitReason, CommandError> {
-        match self.as_operator().client.end_restores("").await {
+        if self.tenant.is_some() {
+            let error = CommandError::local(
+                "abandoning the restores",
+                "--abandon applies to the whole cluster",
+            );
+            return Err(error.with_hint("omit --tenant"));
+        }
+        match self.client.end_restores("").await {
             Err(error) if is_unsupported(&error) => {}
             ended => ended?,
         }

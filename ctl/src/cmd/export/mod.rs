@@ -124,6 +124,7 @@ impl CommandContext {
             return self.check_export(dir).await;
         }
         self.check_tenant().await?;
+        self.warn_of_unfinished_restore().await;
         let run = async || {
             // A peer that lags would select too few pins.
             let is_selection =

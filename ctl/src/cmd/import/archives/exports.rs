@@ -1,4 +1,4 @@
-//! Imports a directory of `export`: content and pins first, then the records.
+//! Imports a directory of `export`: its tenants, then content and pins, and then the other records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -151,6 +151,12 @@ fn check_options(options: &PinOptions) -> Result<(), CommandError> {
     }
     let error = CommandError::local("importing", "the pins of a backup keep their options");
     Err(error.with_hint("of the flags for pins, use only those for the replication and --origin"))
+}
+
+fn restore_options(job: &BulkJob) -> RestoreOptions {
+    let mut options = RestoreOptions::default();
+    options.dry_run = job.mode.dry_run;
+    options
 }
 
 /// Import of the pins of an export.
@@ -424,10 +430,11 @@ impl CommandContext {
             .folders
             .unwrap_or_else(|| export.backup.records.clone());
         self.prepare_records(&mut records)?;
-        let start = whole_restore(export.path(), &export.backup.records);
+        let start = whole_restore(&export.backup.dir, &export.backup.records);
         let unfinished = self
             .begin_restore(start, &part.selection, job.mode.dry_run)
             .await?;
+        self.restore_tenants(&records, restore_options(job)).await?;
         let mut import = PinImport {
             context: self,
             job,
@@ -471,8 +478,7 @@ impl CommandContext {
         if !is_whole && records.records.is_empty() {
             return Ok(true);
         }
-        let mut options = RestoreOptions::default();
-        options.dry_run = job.mode.dry_run;
+        let options = restore_options(job);
         let pins = export.backup.dir.join(PINS);
         if lacks_pins && let Some((problem, next)) = hold_back_catalogs(&mut records) {
             account.add_gap(0, problem, next);

@@ -40,14 +40,6 @@ struct Export {
 }
 
 impl Export {
-    /// Returns the path from which [`Self::open`] has read it.
-    fn path(&self) -> &Path {
-        match self.manifest {
-            Some(_) => &self.dir,
-            None => &self.backup.dir,
-        }
-    }
-
     /// Returns `None` unless the path is an export or a directory in its `backups`.
     fn open(path: &Path) -> Result<Option<Self>, CommandError> {
         if let Some((backup, dir)) = export_of_backup(path) {

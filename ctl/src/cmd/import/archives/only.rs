@@ -61,7 +61,7 @@ pub(super) struct Part<'a> {
     pub(super) folders: Option<RecordBackup>,
     /// Whether the user has named each CID, and so wants an expired pin, too, and no later one.
     pub(super) names_cids: bool,
-    /// Flags that have selected the part. Empty for a whole export.
+    /// Description of the flags that have selected the part. Empty for a whole export.
     pub(super) selection: String,
 }
 
@@ -159,7 +159,7 @@ fn print_notes(tenant: Option<&str>) {
     if let Some(name) = tenant {
         let name = printable(&shell_word(name));
         eprintln!(
-            "note: if the cluster lacks this tenant, it returns suspended; end this with `ipfs-cluster-ctl tenant set {name} --active`"
+            "note: if the cluster lacks this tenant, it returns suspended and without its quotas; end this with `ipfs-cluster-ctl tenant set {name} --active`"
         );
     }
 }
@@ -305,7 +305,7 @@ impl OnlyFlags {
                     pins,
                     folders: Some(folders),
                     names_cids: !wanted.cids.is_empty(),
-                    selection: format!("{:?}", (&self.only, &self.only_name, &self.only_meta)),
+                    selection: self.describe(),
                 });
             }
         }
@@ -323,6 +323,19 @@ impl OnlyFlags {
             ..wanted
         };
         Err(refused(problem).with_hint(wanted.search_other_runs(exports)))
+    }
+
+    fn describe(&self) -> String {
+        let cids = (!self.only.is_empty()).then(|| ("--only", self.only.join(",")));
+        let name = self.only_name.clone().map(|name| ("--only-name", name));
+        let metadata = self
+            .only_meta
+            .iter()
+            .map(|(key, value)| ("--only-metadata", format!("{key}={value}")));
+        let flags = cids.into_iter().chain(name).chain(metadata);
+        let flags =
+            Vec::from_iter(flags.map(|(flag, value)| format!("{flag} {}", shell_word(value))));
+        format!("with {}", flags.join(" "))
     }
 
     fn conditions(&self) -> Result<PinConditions, CommandError> {

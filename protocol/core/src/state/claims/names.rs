@@ -38,7 +38,8 @@ impl CommandContext<'_> {
             .tenant()
             .filter(|_| self.header.feature_level >= LEVEL_TENANTS);
         if let Some(cid) = root {
-            let is_restored = !is_published
+            // A restore confirms a name that exists without a change.
+            let is_restored = old.as_ref() == Some(&name)
                 && self.header.feature_level >= LEVEL_RESTORES
                 && query::has_stand_in(self.tx, tenant, &cid)?;
             // A forced target must not keep content beyond the quota.
