@@ -451,7 +451,9 @@ impl CommandContext {
         let origin = found
             .as_ref()
             .map(|(backup, fit)| (whole_restore(&args.file, backup), *fit));
-        let mut records = found.and_then(|(backup, fit)| (fit == Fit::Accepted).then_some(backup));
+        let mut records = found.and_then(|(backup, fit)| {
+            matches!(fit, Fit::Matching | Fit::Unchecked).then_some(backup)
+        });
         // The other files have no owners.
         let former = match self.tenant {
             Some(_) => FormerFiles::default(),
@@ -464,12 +466,9 @@ impl CommandContext {
         let mut unfinished = Unfinished::default();
         let is_cut = matches!(origin, Some((_, Fit::CutOff)));
         if let Some((start, fit)) = origin {
-            let selection = if fit == Fit::Replaced {
-                "without its records"
-            } else {
-                ""
-            };
-            unfinished = self.begin_restore(start, selection, args.dry_run).await?;
+            unfinished = self
+                .begin_restore(start, fit.selection(), args.dry_run)
+                .await?;
         }
         let exit = self.send_list(&args, records, former).await;
         unfinished

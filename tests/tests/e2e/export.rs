@@ -457,7 +457,7 @@ fn import_takes_only_selected_pins() {
         }
         let text = expect(peer, 0, &format!("import --replication 1 {dir}"));
         assert!(text.contains("1 of 1 rules restored"), "{text}");
-        assert!(text.contains("existing pins keep their factors"), "{text}");
+        assert!(text.contains("existing pins keep higher factors"), "{text}");
     });
 }
 

@@ -77,7 +77,7 @@ fn killed_restore_warns_until_its_repetition() {
         assert!(run(new, 0, &format!("export {path}/export")).contains(WARNING));
         let records = fs::read_to_string(dir.path().join("other.records")).unwrap();
         assert!(!records.contains("restore"), "{records}");
-        run(new, 0, &format!("restore {path}/other"));
+        assert!(run(new, 0, &format!("restore {path}/other")).contains("repeat that restore"));
         assert!(warns(new));
         run(new, 1, "--tenant alice restore --abandon");
         run(new, 0, &format!("restore {path}/list"));
@@ -132,6 +132,38 @@ fn refused_restore_warns_until_it_is_abandoned() {
         run(new, 1, &format!("--tenant typo restore {path}/copy"));
         assert!(!warns(new));
         assert!(!run(new, 0, "pin ls").contains(&cid));
+    });
+}
+
+#[test]
+fn only_the_same_backup_ends_the_warning() {
+    run_test(async {
+        let (cluster, dir) = (
+            Cluster::start(Setup::with_peers(1)).await,
+            tempfile::tempdir().unwrap(),
+        );
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        let cid = http::add(peer.rest_port(), "name=a", b"a").await;
+        run(peer, 0, &format!("backup {path}/list"));
+        run(peer, 0, &format!("backup --content {path}/copy"));
+        let heir = Cluster::start(Setup::with_peers(1)).await;
+        let new = &heir.peers[0];
+        fs::write(dir.path().join("cut"), "").unwrap();
+
+        // An edited list is not the whole backup.
+        run(new, 0, &format!("deny add {cid}"));
+        run(new, 2, &format!("restore {path}/list"));
+        run(
+            new,
+            0,
+            &format!("restore {path}/cut --records {path}/list.records"),
+        );
+        assert!(run(new, 4, "overview --check").contains("/list (begun"));
+        run(new, 0, &format!("deny rm {cid}"));
+        assert_eq!(
+            new.ctl(&["--json", "restore", "--abandon"]).1,
+            "{\"abandoned\":true}\n"
+        );
 
         // A later run can lack what the refused one has.
         run(new, 4, &format!("restore --replication 2 {path}/copy"));

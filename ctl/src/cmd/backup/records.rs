@@ -124,12 +124,24 @@ pub(in crate::cmd) fn read_records(path: &Path) -> Result<(RecordBackup, String)
 /// Relation of a file of pins to the records next to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fit {
-    /// The files belong together, or the user has named the records, and so accepts an edited file.
-    Accepted,
+    Matching,
+    /// The pins come from a pipe, or the user has named the records, and so accepts an edited file.
+    Unchecked,
     /// An older version may have replaced the pins. The records could then contain tokens that were revoked in between.
     Replaced,
     /// Like `Replaced`, with fewer pins.
     CutOff,
+}
+
+impl Fit {
+    /// Describes the part of the backup that a restore then brings back. Only a whole one ends the warning of another attempt.
+    pub(super) fn selection(self) -> &'static str {
+        match self {
+            Self::Matching => "",
+            Self::Unchecked => "with unchecked pins",
+            Self::Replaced | Self::CutOff => "without its records",
+        }
+    }
 }
 
 /// Reads the records, if the backup has a file of them.
@@ -146,8 +158,12 @@ pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<(RecordBackup, Fi
     }
     let pins = args.file.is_file().then(|| examine_pins(&args.file));
     let pins = pins.transpose().map_err(|e| FILE.invalid(&args.file, e))?;
-    let Some((lines, _)) = pins.filter(|(_, hash)| *hash != backup.summary.pins_sha256) else {
-        return Ok(Some((backup, Fit::Accepted)));
+    let lines = match pins {
+        None => return Ok(Some((backup, Fit::Unchecked))),
+        Some((_, hash)) if hash == backup.summary.pins_sha256 => {
+            return Ok(Some((backup, Fit::Matching)));
+        }
+        Some((lines, _)) => lines,
     };
     let (pins, path) = (args.file.display(), path.display());
     eprintln!(
@@ -160,7 +176,7 @@ pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<(RecordBackup, Fi
         eprintln!("warning: ignoring {path} with its tokens; to restore it, add --records {path}");
     }
     let fit = match args.records {
-        Some(_) => Fit::Accepted,
+        Some(_) => Fit::Unchecked,
         None if lines < backup.summary.pins => Fit::CutOff,
         None => Fit::Replaced,
     };
@@ -316,7 +332,7 @@ impl CommandContext {
                 .any(|(kind, count)| kind.ends_with("token") && *count > 0)
         {
             eprintln!(
-                "Tokens that were revoked after the backup are valid again: check `ipfs-cluster-ctl token ls`."
+                "Tokens that were revoked after the backup are valid again: check `ipfs-cluster-ctl token ls`, and for those of a tenant add --tenant."
             );
         }
         Ok(result)

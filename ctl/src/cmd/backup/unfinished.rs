@@ -30,7 +30,7 @@ fn short_hash(text: &str) -> String {
 }
 
 /// Describes the restore of a whole backup. Its path can differ in a repetition.
-/// Another backup is no repetition, because even a later one at the same path can lack what this one has.
+/// Another backup is not a repetition, because even a later one at the same path can lack what this one has.
 pub(in crate::cmd) fn whole_restore(path: &Path, records: &RecordBackup) -> RestoreStart {
     let backup = match path.canonicalize() {
         Ok(absolute) if path.is_dir() || !is_stream(path) => absolute.display().to_string(),
@@ -43,6 +43,12 @@ pub(in crate::cmd) fn whole_restore(path: &Path, records: &RecordBackup) -> Rest
 /// Returns whether a peer is too old to remember restores.
 fn is_unsupported(error: &Error) -> bool {
     is_older_peer(error) || error.status() == 409
+}
+
+async fn current_warning(client: &Client) -> Option<String> {
+    let mut problems = client.overview().await.ok()?.problems.into_iter();
+    let found = problems.find(|problem| problem.code == ProblemCode::RestoreUnfinished)?;
+    Some(printable(&found.message))
 }
 
 impl CommandContext {
@@ -75,16 +81,9 @@ impl CommandContext {
 
     /// Tells that a new backup may have less than the one from which the cluster is being restored. Returns whether it has warned.
     pub(in crate::cmd) async fn warn_of_unfinished_restore(&self) -> bool {
-        let overview = self.as_operator().client.overview().await;
-        let mut problems = overview.into_iter().flat_map(|overview| overview.problems);
-        let found = problems.find(|problem| problem.code == ProblemCode::RestoreUnfinished);
-        found
-            .inspect(|problem| {
-                eprintln!(
-                    "warning: {}; keep your earlier backup",
-                    printable(&problem.message)
-                )
-            })
+        let warning = current_warning(&self.as_operator().client).await;
+        warning
+            .inspect(|text| eprintln!("warning: {text}; keep your earlier backup"))
             .is_some()
     }
 
@@ -101,6 +100,8 @@ impl CommandContext {
             ended => ended?,
         }
         eprintln!("no restore counts as unfinished any more; whatever has returned stays");
+        self.encoding
+            .print_line(serde_json::json!({ "abandoned": true }))?;
         Ok(ExitReason::Success)
     }
 }
@@ -109,7 +110,14 @@ impl Unfinished<'_> {
     /// Follows the last write. The restore stays unfinished unless the cluster has accepted all pins and records.
     pub(in crate::cmd) async fn end(self, is_complete: bool) -> Result<(), Error> {
         match self.0 {
-            Some((client, id)) if is_complete => return client.end_restores(&id).await,
+            Some((client, id)) if is_complete => {
+                client.end_restores(&id).await?;
+                if let Some(text) = current_warning(client).await {
+                    eprintln!(
+                        "warning: {text}\nnext: repeat that restore, which had another backup or selection; if `backup` has replaced its file since, use the copy FILE.old-HASH"
+                    );
+                }
+            }
             Some(_) => eprintln!(
                 "note: `overview` warns until a repetition brings back the rest, or until `ipfs-cluster-ctl restore --abandon`"
             ),

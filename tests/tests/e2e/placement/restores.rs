@@ -31,7 +31,9 @@ fn restore_leaves_out_only_the_pins_of_a_lost_region() {
         for flag in ["--dry-run ", ""] {
             let printed = ctl(&heir.peers[0], 4, &format!("restore {flag}{copy}"));
             assert!(
-                printed.contains("no peers suit 1 pin") && printed.contains("region=us"),
+                printed.contains("no peers suit 1 pin")
+                    && printed.contains("region=us")
+                    && !printed.contains("--replication"),
                 "{printed}"
             );
         }
@@ -243,7 +245,11 @@ fn sharded_content_gets_no_more_copies_than_peers() {
         // The parts of a denied root stay away, too.
         ctl(peer, 0, &format!("deny add --unpin {root}"));
         for backup in ["list", "copy"] {
-            ctl(peer, 2, &format!("restore {path}/{backup}"));
+            let refused = ctl(peer, 2, &format!("restore {path}/{backup}"));
+            assert!(
+                refused.contains("denied") && !refused.contains("uploaded"),
+                "{refused}"
+            );
             assert_eq!(ctl(peer, 0, "pin ls"), "");
         }
     });

@@ -49,6 +49,8 @@ use crate::{
 
 /// Maximum number of printed pins for one reason why no peers suit them.
 const UNPLACED_NAMES_MAX: u64 = 100;
+/// Maximum number of pins in a request that looks for denied ones.
+const CHECKED_LINES_MAX: usize = 50;
 
 /// Options that select the peers of a pin: factors, preferred peers and rules.
 type Placement = (i32, i32, Vec<PeerId>, Option<String>);
@@ -171,8 +173,10 @@ struct PinImport<'a> {
     families: BTreeMap<Cid, u64>,
     /// Pins whose content neither the export nor the cluster has.
     incomplete: BTreeSet<Cid>,
-    /// Number of the pins without suitable peers, by cause.
-    unplaced: BTreeMap<String, u64>,
+    /// Number of the pins without suitable peers, by cause and by whether they have rules.
+    unplaced: BTreeMap<(String, bool), u64>,
+    /// Whether the cluster denies any content.
+    has_denials: bool,
 }
 
 impl PinImport<'_> {
@@ -185,13 +189,21 @@ impl PinImport<'_> {
     }
 
     /// A lost region or too few peers for some pins must not keep back the others.
-    fn leave_unplaced(&mut self, batch: &mut Vec<(ExportedPin, Presence)>, cause: &str) {
+    fn leave_unplaced(
+        &mut self,
+        batch: &mut Vec<(ExportedPin, Presence)>,
+        cause: &str,
+        has_rules: bool,
+    ) {
         let print = |line: String| {
             self.uploader
                 .bar
                 .suspend(|| eprintln!("{}", printable(&line)))
         };
-        let count = self.unplaced.entry(cause.to_owned()).or_default();
+        let count = self
+            .unplaced
+            .entry((cause.to_owned(), has_rules))
+            .or_default();
         // The rest of a large backup takes hours.
         if *count == 0 {
             print(format!("warning: continuing without some pins: {cause}"));
@@ -208,8 +220,15 @@ impl PinImport<'_> {
     fn finish(self, export: &Export) -> bool {
         drop(self.uploader);
         let lacks_pins = !self.unplaced.is_empty() || self.account.failures > 0;
-        for (cause, count) in self.unplaced {
-            let next = "check `ipfs-cluster-ctl overview`, and repeat the command with more peers, with the tags of the rule or with --replication";
+        for ((cause, has_rules), count) in self.unplaced {
+            let next = match has_rules {
+                true => {
+                    "give enough peers the tags of the rules, and repeat the command; `ipfs-cluster-ctl pin set CID --all-owners --on ''` can remove the rules afterwards"
+                }
+                false => {
+                    "check `ipfs-cluster-ctl overview`, and repeat the command with more peers or with --replication"
+                }
+            };
             let problem = format!("no peers suit {}: {cause}", counted(count, "pin"));
             self.account.add_gap(count, problem, next);
         }
@@ -224,7 +243,7 @@ impl PinImport<'_> {
         }
         if factors(&self.job.options).is_some() && self.account.sent.unchanged > 0 {
             eprintln!(
-                "note: existing pins keep their factors; change them with `ipfs-cluster-ctl pin set`"
+                "note: existing pins keep higher factors; lower them with `ipfs-cluster-ctl pin set`"
             );
         }
         lacks_pins
@@ -280,8 +299,48 @@ impl PinImport<'_> {
         Ok(true)
     }
 
+    /// Takes out the pins that the cluster denies. Their blocks must not return to its disks.
+    async fn take_denied(
+        &self,
+        pins: &mut Vec<ExportedPin>,
+    ) -> Result<Vec<(ExportedPin, Presence)>, CommandError> {
+        let mode = BulkMode {
+            dry_run: true,
+            restore: true,
+            ..self.job.mode
+        };
+        let (options, mut denied) = (PinOptions::default(), BTreeSet::new());
+        for chunk in pins.chunks(CHECKED_LINES_MAX).filter(|_| self.has_denials) {
+            let lines = Vec::from_iter(chunk.iter().flat_map(serde_json::to_string)).join("\n");
+            let planned = self
+                .context
+                .client
+                .change_pins(lines.into(), &options, mode)
+                .await?;
+            denied.extend(
+                planned
+                    .failed
+                    .into_iter()
+                    .filter(|line| line.code == 410)
+                    .map(|line| line.cid),
+            );
+        }
+        let is_denied = |line: &mut ExportedPin| {
+            !denied.is_empty() && denied.contains(&line.pin.cid.to_string())
+        };
+        Ok(Vec::from_iter(
+            pins.extract_if(.., is_denied)
+                .map(|line| (line, Presence::Lacking)),
+        ))
+    }
+
     /// Returns `false` after an interruption.
-    async fn import(&mut self, pins: Vec<ExportedPin>) -> Result<bool, CommandError> {
+    async fn import(&mut self, mut pins: Vec<ExportedPin>) -> Result<bool, CommandError> {
+        // The write reports their refusal.
+        let denied = self.take_denied(&mut pins).await?;
+        if !self.pin(denied, BulkAction::Restore).await? {
+            return Ok(false);
+        }
         let roots = Vec::from_iter(pins.iter().map(|exported| Subtree::of(&exported.pin)));
         let present = presence(self.context, &roots).await?;
         let mut groups = BTreeMap::<Placement, Vec<_>>::new();
@@ -309,7 +368,7 @@ impl PinImport<'_> {
                 let mut batch = next_upload(&mut pins);
                 let before = self.uploader.bar.position();
                 if let Some(cause) = self.upload(&placement, &mut batch).await? {
-                    self.leave_unplaced(&mut batch, &cause);
+                    self.leave_unplaced(&mut batch, &cause, placement.3.is_some());
                 }
                 self.account.uploaded += self.uploader.bar.position() - before;
                 let (direct, others) = batch
@@ -435,6 +494,7 @@ impl CommandContext {
             .begin_restore(start, &part.selection, job.mode.dry_run)
             .await?;
         self.restore_tenants(&records, restore_options(job)).await?;
+        let denylist = self.client.denylist().await;
         let mut import = PinImport {
             context: self,
             job,
@@ -445,6 +505,7 @@ impl CommandContext {
             families: families(export),
             incomplete: BTreeSet::new(),
             unplaced: BTreeMap::new(),
+            has_denials: denylist.is_ok_and(|all| !all.rules.is_empty() || !all.lists.is_empty()),
         };
         if !import
             .import_all(export, part.pins, part.names_cids)
