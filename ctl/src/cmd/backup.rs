@@ -34,7 +34,7 @@ use self::{
     former::{FormerFiles, Lists},
     links::{is_stream, open_stream, target},
     records::Fit,
-    unfinished::Unfinished,
+    unfinished::{Unfinished, with_other_pins},
 };
 pub(super) use self::{
     links::place_of_backup,
@@ -465,7 +465,10 @@ impl CommandContext {
         // Any text can pass for a list, so only one with records counts as a backup.
         let mut unfinished = Unfinished::default();
         let is_cut = matches!(origin, Some((_, Fit::CutOff)));
-        if let Some((start, fit)) = origin {
+        if let Some((mut start, fit)) = origin {
+            if fit != Fit::Matching {
+                start = with_other_pins(start, &args.file);
+            }
             unfinished = self
                 .begin_restore(start, fit.selection(), args.dry_run)
                 .await?;

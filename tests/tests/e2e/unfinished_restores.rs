@@ -71,6 +71,7 @@ fn killed_restore_warns_until_its_repetition() {
         // Neither a part nor another backup has the rest.
         run(peer, 0, &format!("backup --content --name a {path}/part"));
         run(new, 0, &format!("restore {path}/part"));
+        run(new, 0, &format!("restore - --records {path}/list.records"));
         run(new, 0, &format!("restore --only-name a {path}/copy"));
         assert!(run(new, 0, &format!("backup {path}/other")).contains(WARNING));
         assert!(run(new, 0, &format!("backup {path}/other")).contains("other.old-"));

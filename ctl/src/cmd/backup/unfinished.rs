@@ -2,9 +2,15 @@
 //!
 //! The overview warns in between, also if this process dies.
 
-use std::path::Path;
+use std::{
+    hash::{BuildHasher, RandomState},
+    path::Path,
+};
 
-use ipfs_cluster_ctl::client::{Client, Error};
+use ipfs_cluster_ctl::{
+    client::{Client, Error},
+    files::export::hash_file,
+};
 use ipfs_cluster_protocol::{
     api::{
         backup::{RecordBackup, RestoreStart},
@@ -38,6 +44,13 @@ pub(in crate::cmd) fn whole_restore(path: &Path, records: &RecordBackup) -> Rest
     };
     // The summary has a hash of the pins.
     RestoreStart::new(short_hash(&records.to_lines()), backup)
+}
+
+/// Describes the restore of other pins than those of the records. Only the same file repeats it, and nothing repeats a pipe.
+pub(super) fn with_other_pins(mut start: RestoreStart, pins: &Path) -> RestoreStart {
+    let hash = pins.is_file().then(|| hash_file(pins).ok()).flatten();
+    start.id += &short_hash(&hash.unwrap_or_else(|| RandomState::new().hash_one(pins).to_string()));
+    start
 }
 
 /// Returns whether a peer is too old to remember restores.
@@ -119,7 +132,7 @@ impl Unfinished<'_> {
                 }
             }
             Some(_) => eprintln!(
-                "note: `overview` warns until a repetition brings back the rest, or until `ipfs-cluster-ctl restore --abandon`"
+                "note: `overview` warns until a repetition brings back the rest, or until `restore --abandon`"
             ),
             None => {}
         }

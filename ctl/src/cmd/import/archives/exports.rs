@@ -299,7 +299,7 @@ impl PinImport<'_> {
         Ok(true)
     }
 
-    /// Takes out the pins that the cluster denies. Their blocks must not return to its disks.
+    /// Removes and returns the pins that the cluster denies. Their blocks must not return to its disks.
     async fn take_denied(
         &self,
         pins: &mut Vec<ExportedPin>,
