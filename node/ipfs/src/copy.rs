@@ -3,8 +3,16 @@
 //! **Invariants:** the source is untrusted, so the node stores only blocks that match their CIDs. A
 //! copy requests no block that the node has, and so continues after an interruption.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
+use async_trait::async_trait;
+use bytes::Bytes;
 use futures::{
     FutureExt, StreamExt, TryStreamExt,
     future::{FusedFuture, ready},
@@ -14,7 +22,7 @@ use ipfs_cluster_protocol::{
     content::{Block, hash::verify, links::links},
     id::Cid,
 };
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     BlockSource, IpfsError, IpfsNode, PinProgress,
@@ -33,6 +41,8 @@ const UNWRITTEN_BYTES_MAX: usize = 4 * 1024 * 1024;
 const UNWRITTEN_BLOCKS_MAX: usize = 1024;
 /// Number of unavailable blocks after which a copy requests no further ones.
 pub(crate) const FAILED_BLOCKS_MAX: usize = 16;
+/// Time after which a running pin asks again for a block that an outage of a gateway has kept from it.
+pub(crate) const NEXT_TRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Part of a DAG to copy.
 #[derive(Debug, Clone, Copy)]
@@ -254,23 +264,44 @@ impl Origins {
         progress: impl FnMut(PinProgress),
         is_final: impl Fn(&IpfsError) -> bool,
     ) -> Result<(), IpfsError> {
-        match &self.copied {
-            Some(source) => {
-                Box::pin(with_copy(
-                    request,
-                    copy_dag(node, source, part, progress),
-                    is_final,
-                ))
-                .await
-            }
-            None => request().await,
-        }
+        let Some(gateways) = &self.copied else {
+            return request().await;
+        };
+        let has_ended = &AtomicBool::new(false);
+        let request = || request().inspect(|_| has_ended.store(true, Ordering::Relaxed));
+        let source = DuringRequest {
+            gateways,
+            has_ended,
+        };
+        let copy = copy_dag(node, &source, part, progress);
+        Box::pin(with_copy(request, copy, is_final)).await
     }
 
     pub fn last_error(&self) -> Option<String> {
         match &self.own {
             Some(own) => own.last_error(),
             None => self.copied.as_ref()?.last_error(),
+        }
+    }
+}
+
+/// Gateways whose outages a copy waits out, as long as the request to the node runs.
+#[derive(Debug)]
+struct DuringRequest<'a> {
+    gateways: &'a GatewaySource,
+    has_ended: &'a AtomicBool,
+}
+
+#[async_trait]
+impl BlockSource for DuringRequest<'_> {
+    async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
+        loop {
+            let block = self.gateways.get(cid).await;
+            let has_ended = self.has_ended.load(Ordering::Relaxed);
+            if block.is_ok() || has_ended || !self.gateways.has_outage() {
+                return block;
+            }
+            sleep(NEXT_TRY_DELAY).await;
         }
     }
 }
@@ -304,14 +335,19 @@ async fn find_block(
 mod tests {
     use std::collections::BTreeMap;
 
-    use async_trait::async_trait;
-    use bytes::Bytes;
-    use ipfs_cluster_protocol::{content::options::ImportOptions, pin::PinMode};
-    use ipfs_cluster_tests::{import_file, random_bytes};
+    use ipfs_cluster_protocol::{api::pin::origin, content::options::ImportOptions, pin::PinMode};
+    use ipfs_cluster_runtime::env::real;
+    use ipfs_cluster_tests::{
+        import_file, random_bytes,
+        stubs::http_server::{ScriptedConnect, ScriptedServer, Step, plain},
+    };
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::{NodePinRequest, embedded::tests::embedded_node};
+    use crate::{
+        NodePinRequest,
+        embedded::{self, EmbeddedConfig, tests::embedded_node},
+    };
 
     /// Source that sends each block once.
     #[derive(Debug)]
@@ -351,6 +387,48 @@ mod tests {
         assert_eq!(blocks, 41);
         let request = NodePinRequest::new(root, PinMode::Recursive, "");
         assert!(node.pin_local(request).await.unwrap());
+    }
+
+    /// Pins a block whose gateway drops more requests than one fetch repeats.
+    async fn pin_during_outage(is_copied: bool) {
+        let (dir, dropped) = (tempfile::tempdir().unwrap(), Mutex::new(0..3));
+        let server = ScriptedServer::new(move |_| match dropped.lock().next() {
+            Some(_) => vec![Step::Close],
+            None => plain(200, "data"),
+        });
+        let mut env = real::env();
+        env.connect = Arc::new(ScriptedConnect(server));
+        let config = EmbeddedConfig {
+            pin_timeout: Duration::from_secs(60),
+            ..EmbeddedConfig::on_loopback(dir.path())
+        };
+        let node = embedded::start(config, &env).await.unwrap();
+        let options = ImportOptions {
+            raw_leaves: true,
+            ..ImportOptions::default()
+        };
+        let root = import_file(&"data".into(), &options).0.cid;
+        let (gateways, addresses) = (
+            OriginGateways::new(env.connect),
+            [origin("http://gw.test").unwrap()],
+        );
+        let origins = match is_copied {
+            true => Origins {
+                own: None,
+                copied: gateways.source(&addresses),
+            },
+            false => Origins::new(&*node, &gateways, root, &addresses),
+        };
+        let pin = NodePinRequest::new(root, PinMode::Recursive, "");
+        let request = || node.pin(pin.clone(), Box::new(drop));
+        let part = DagPart::new(root, PinDepth::All);
+        let pinned = origins.pin(&*node, part, request, drop, |_| false).await;
+        assert_eq!(pinned, Ok(()), "is_copied: {is_copied}");
+    }
+
+    #[tokio::test]
+    async fn running_pin_outlasts_outage_of_its_gateway() {
+        tokio::join!(pin_during_outage(false), pin_during_outage(true));
     }
 
     #[tokio::test]

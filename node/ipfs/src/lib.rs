@@ -297,6 +297,12 @@ pub trait IpfsNode: Send + Sync + fmt::Debug {
         None
     }
 
+    /// Returns the time since the last block of a running pin, if the node has searched in vain for the next ones. The
+    /// caller keeps the result of [`Self::use_origins`]. Kubo does not tell.
+    fn time_without_source(&self, _root: &Cid) -> Option<Duration> {
+        None
+    }
+
     /// Returns those origins of tenants that the node may use, in the form for [`Self::use_origins`]. Kubo
     /// gets only public IP addresses.
     async fn admit_origins(&self, mut origins: Vec<String>) -> Vec<String> {

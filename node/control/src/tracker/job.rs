@@ -35,10 +35,11 @@ use super::{
     queue::{FIRST_BLOCK_TIMEOUT_MAX, Priority, first_block_timeout},
     received::ReceivedContent,
     tenant_pins::WantedPin,
+    workers::INCOMPLETE_SEARCHES_MAX,
 };
 
 /// Interval between two checks whether a fetch without a block has to stop.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without a block after which a job connects to its origins again. It doubles each time.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 const RECONNECT_INTERVAL_MAX: Duration = Duration::from_secs(20);
@@ -349,6 +350,10 @@ impl JobContext {
             denied = ipfs.denylist().wait_until_denied(&spec.cid) => Err(denied),
             _ = self.wait_for_rivals(&job) => stalled(),
             () = self.wait_for_preemption(job.failures, &job.received) => stalled(),
+            time = self.wait_to_give_way(&job, &spec.cid) => {
+                is_shortened = job.failures < INCOMPLETE_SEARCHES_MAX;
+                Err(IpfsError::Stalled(time))
+            }
         };
         job.received.fetches.store(false, Ordering::Relaxed);
         let Err(e) = result else {

@@ -16,12 +16,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     JobContext, MeasuredSize, admission,
-    job::{Job, JobResult},
+    job::{CHECK_INTERVAL, Job, JobResult},
     queue::first_block_timeout,
 };
-
-/// Interval between two checks whether an attempt has to pass its place on.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Pin as a job reads it.
 #[derive(Debug)]

@@ -2,27 +2,30 @@
 //!
 //! A search on the public network takes many seconds and little else. If the IPFS node can fetch
 //! many roots at a time, the queue therefore starts more jobs than there are workers. Only jobs with an
-//! available root then wait for a worker, and the parts of the queue take turns.
+//! available root then wait for a worker, and the parts of the queue take turns. A job that finds no source for
+//! the other blocks gives way to them.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
 use ipfs_cluster_ipfs::IpfsError;
 use ipfs_cluster_protocol::{
+    id::Cid,
     pin::{PinPhase, PinSpec},
     reconcile::Desired,
     state::StateRead,
 };
 use ipfs_cluster_runtime::turns::{Turn, Turns};
+use tokio::time::sleep;
 
 use super::{
     JobContext,
-    job::{self, Job, JobResult},
+    job::{self, CHECK_INTERVAL, Job, JobResult},
     queue::{FIRST_BLOCK_TIMEOUT_MAX, LOCAL_WORKERS, Priority},
     tenant_pins::WantedPin,
 };
 
 /// Number of failures after which even an incomplete search is an error of the pin.
-const INCOMPLETE_SEARCHES_MAX: u32 = 3;
+pub(super) const INCOMPLETE_SEARCHES_MAX: u32 = 3;
 
 /// Workers for the jobs that have searched ahead. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -57,6 +60,11 @@ impl Workers {
         };
         [retry, Some(self.all.take(line as u64).await)]
     }
+
+    /// Returns whether another job waits for the worker of a job with this priority.
+    fn is_needed(&self, priority: Priority) -> bool {
+        self.all.waiting() > 0 || priority == Priority::Retry && self.retries.waiting() > 0
+    }
 }
 
 impl JobContext {
@@ -89,6 +97,19 @@ impl JobContext {
         let worker = self.workers.take(job.priority).await;
         job.received.waits.store(false, Ordering::Relaxed);
         Ok(worker)
+    }
+
+    /// Resolves when another job needs the worker of a pin whose further blocks have no source. Returns the time
+    /// without a block.
+    pub(super) async fn wait_to_give_way(&self, job: &Job, root: &Cid) -> Duration {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            if self.workers.is_needed(job.priority)
+                && let Some(time) = self.parts.ipfs.time_without_source(root)
+            {
+                return Duration::from_secs(time.as_secs());
+            }
+        }
     }
 
     /// Ends a job whose blocks are all stored, so that an upload does not wait behind downloads.

@@ -37,6 +37,8 @@ const SESSION_FETCHES_MAX: usize = 128;
 const DAG_FETCH_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// Maximum number of leaves in one lookup of the store.
 const LOOKUP_LEAVES_MAX: usize = 256;
+/// Time without a block after which a fetch checks whether it still has a source.
+const SOURCE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Result of the lookup of a block.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,22 +97,15 @@ impl DagFetch<'_> {
                     fetches.push(fetch.map(move |fetched| (fetched, place)));
                 }
             }
-            let next = timeout_at(last_block + self.stall_timeout, fetches.next()).await;
-            let (fetched, place) = match next {
+            let check_at =
+                (last_block + self.stall_timeout).min(Instant::now() + SOURCE_CHECK_INTERVAL);
+            let (fetched, place) = match timeout_at(check_at, fetches.next()).await {
                 Ok(Some(fetched)) => fetched,
                 Ok(None) => break,
-                Err(_)
-                    if !self.store.is_indexed()
-                        || self
-                            .session
-                            .as_ref()
-                            .is_some_and(Session::is_waiting_for_http)
-                        || self.supply.as_ref().is_some_and(Supply::is_waiting) =>
-                {
-                    last_block = Instant::now();
+                Err(_) => {
+                    self.check_stall(&mut last_block)?;
                     continue;
                 }
-                Err(_) => return Err(IpfsError::Stalled(self.stall_timeout)),
             };
             if let Err(error @ IpfsError::Denied { .. }) = fetched {
                 denied.get_or_insert(error);
@@ -132,6 +127,25 @@ impl DagFetch<'_> {
             progress(done);
         }
         denied.map_or(Ok(true), Err)
+    }
+
+    /// Records whether the fetch has a source. Fails after the timeout, unless the blocks wait for something that works.
+    fn check_stall(&self, last_block: &mut Instant) -> Result<(), IpfsError> {
+        let (session, supply) = (self.session.as_ref(), self.supply.as_ref());
+        let is_waiting = !self.store.is_indexed()
+            || session.is_some_and(Session::is_waiting_for_http)
+            || supply.is_some_and(Supply::is_waiting);
+        if let Some(supply) = supply {
+            let lacks_source = !is_waiting && session.is_some_and(Session::lacks_source);
+            supply.set_without_source(lacks_source.then_some(*last_block));
+        }
+        if last_block.elapsed() >= self.stall_timeout {
+            if !is_waiting {
+                return Err(IpfsError::Stalled(self.stall_timeout));
+            }
+            *last_block = Instant::now();
+        }
+        Ok(())
     }
 
     fn concurrent_fetches(&self, done: PinProgress) -> usize {

@@ -1,6 +1,6 @@
 //! The embedded node as the [`IpfsNode`] of a peer.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
@@ -59,6 +59,10 @@ impl IpfsNode for Embedded {
 
     fn use_origins(&self, root: Cid, origins: &[String]) -> Option<Arc<PinOrigins>> {
         Some(self.transfers.use_origins(root, origins))
+    }
+
+    fn time_without_source(&self, root: &Cid) -> Option<Duration> {
+        self.transfers.origins(root)?.time_without_source()
     }
 
     async fn admit_origins(&self, origins: Vec<String>) -> Vec<String> {

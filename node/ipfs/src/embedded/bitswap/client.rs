@@ -334,6 +334,13 @@ impl Client {
         self.wants.get(cid).is_some_and(|w| w.sender.is_some())
     }
 
+    /// Returns whether a session wants blocks, and no peer sends any of them.
+    pub(super) fn lacks_senders(&self, session: SessionId) -> bool {
+        let is_own = |want: &&PendingWant| want.waiters.iter().any(|(id, _)| *id == session);
+        let mut wants = self.wants.values().filter(is_own).peekable();
+        wants.peek().is_some() && wants.all(|want| want.sender.is_none())
+    }
+
     /// Returns when the sender of a wanted block last sent another one.
     pub(super) fn last_block_of_sender(&self, cid: &Cid) -> Option<Instant> {
         let sender = self.wants.get(cid)?.sender.as_ref()?;

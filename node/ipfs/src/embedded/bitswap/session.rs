@@ -526,6 +526,14 @@ impl Session {
         first_end.is_some_and(|end| end.elapsed() >= time) && !self.is_sender_busy(cid, time)
     }
 
+    /// Returns whether a search has ended, and no node sends any of the wanted blocks.
+    pub(in super::super) fn lacks_source(&self) -> bool {
+        let first_end = self.search.lock().first_end.get().copied();
+        first_end.is_some_and(|end| end.elapsed() >= RESPONSE_TIMES.0)
+            && Arc::strong_count(&self.http_requests) == 1
+            && self.bitswap.state.lock().client.lacks_senders(self.id)
+    }
+
     /// Returns the peer that sent the latest block, unless it is a member.
     pub(in super::super) fn last_stranger(&self) -> Option<PeerId> {
         self.bitswap.state.lock().client.last_stranger(self.id)

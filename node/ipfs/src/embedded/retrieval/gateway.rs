@@ -183,6 +183,11 @@ impl Gateway {
         latest.is_some_and(|at| at.elapsed() < time)
     }
 
+    /// Returns whether the latest failure has concerned the gateway, and not a block.
+    pub(super) fn has_pause(&self) -> bool {
+        self.health.lock().pause.is_some()
+    }
+
     /// Returns whether few requests have failed since the last block.
     pub(super) fn is_promising(&self) -> bool {
         let health = self.health.lock();

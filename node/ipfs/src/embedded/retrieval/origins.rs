@@ -179,6 +179,11 @@ impl GatewaySource {
             .any(|gateway| gateway.is_working(time))
     }
 
+    /// Returns whether a gateway is down or busy, so that a block that has just failed may arrive later.
+    pub(crate) fn has_outage(&self) -> bool {
+        self.gateways.lock().iter().any(|it| it.has_pause())
+    }
+
     /// Returns the latest error, including the URL of its gateway.
     pub fn last_error(&self) -> Option<String> {
         self.last_error.lock().clone()

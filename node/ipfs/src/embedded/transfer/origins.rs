@@ -2,20 +2,20 @@
 //!
 //! The node's own fetch and its relays share the requests, so a gateway sends each block once.
 
-use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fmt, future::pending, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ipfs_cluster_protocol::{content::Block, id::Cid};
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 use super::{super::GatewaySource, Parts, Transfers, weak_map::WeakMap};
 use crate::{
     BlockSource, IpfsError,
-    copy::{CONCURRENT_FETCHES, FAILED_BLOCKS_MAX},
+    copy::{CONCURRENT_FETCHES, FAILED_BLOCKS_MAX, NEXT_TRY_DELAY},
 };
 
 /// Time without a block after which neither a relay nor a stalled pin waits for the gateways.
@@ -37,7 +37,10 @@ pub struct PinOrigins {
 #[derive(Default)]
 struct Attempt {
     last_block: Option<Instant>,
-    failed_blocks: BTreeSet<Cid>,
+    /// Blocks that no gateway has sent, and whether their next try is due.
+    failed_blocks: BTreeMap<Cid, bool>,
+    /// Time of the last block from any source, while no source is known for the next one.
+    without_source_since: Option<Instant>,
     dial_error: Option<String>,
 }
 
@@ -127,6 +130,27 @@ impl PinOrigins {
         self.attempt.lock().last_block.is_some()
     }
 
+    /// See [`IpfsNode::time_without_source`](crate::IpfsNode::time_without_source).
+    pub(in super::super) fn time_without_source(&self) -> Option<Duration> {
+        Some(self.attempt.lock().without_source_since?.elapsed())
+    }
+
+    pub(super) fn set_without_source(&self, since: Option<Instant>) {
+        self.attempt.lock().without_source_since = since;
+    }
+
+    /// Waits until [`Self::fetch`] may try a block again. Never returns if the gateways lack the block.
+    pub(super) async fn wait_for_next_try(&self, cid: &Cid) {
+        let was_asked = self.attempt.lock().failed_blocks.contains_key(cid);
+        match &self.gateways {
+            Some(gateways) if !was_asked || gateways.has_outage() => sleep(NEXT_TRY_DELAY).await,
+            _ => pending().await,
+        }
+        if let Some(is_due) = self.attempt.lock().failed_blocks.get_mut(cid) {
+            *is_due = true;
+        }
+    }
+
     /// Returns a block after it is durable, or `None` if no gateway sends it.
     pub(super) async fn fetch(&self, parts: &Parts, cid: &Cid) -> Result<Option<Bytes>, IpfsError> {
         let Some(gateways) = &self.gateways else {
@@ -139,16 +163,22 @@ impl PinOrigins {
         if let Some(data) = parts.bitswap.latest_block(cid).await {
             return Ok(Some(data));
         }
-        let is_hopeless =
-            |failed: &BTreeSet<Cid>| failed.len() >= FAILED_BLOCKS_MAX || failed.contains(cid);
+        let is_hopeless = |failed: &BTreeMap<Cid, bool>| match failed.get(cid) {
+            Some(is_due) => !is_due,
+            None => failed.len() >= FAILED_BLOCKS_MAX,
+        };
         if is_hopeless(&self.attempt.lock().failed_blocks) {
             return Ok(None);
         }
         let Ok(data) = gateways.get(cid).await else {
-            self.attempt.lock().failed_blocks.insert(*cid);
+            self.attempt.lock().failed_blocks.insert(*cid, false);
             return Ok(None);
         };
-        self.attempt.lock().last_block = Some(Instant::now());
+        {
+            let mut attempt = self.attempt.lock();
+            attempt.last_block = Some(Instant::now());
+            attempt.failed_blocks.remove(cid);
+        }
         let bytes = u32::try_from(data.len()).unwrap_or(u32::MAX);
         let _unwritten = parts.unwritten.acquire_many(bytes).await;
         drop(request);

@@ -173,11 +173,14 @@ impl Supply {
         }
     }
 
-    /// Like [`Self::ask_gateways`], but never returns if no gateway sends the block.
+    /// Like [`Self::ask_gateways`], but outlasts outages, and never returns if no gateway sends the block.
     pub(in super::super) async fn wait_for_gateways(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
-        match self.ask_gateways(cid).await? {
-            Some(data) => Ok(data),
-            None => pending().await,
+        loop {
+            match (self.ask_gateways(cid).await?, &self.origins) {
+                (Some(data), _) => return Ok(data),
+                (None, Some(origins)) => origins.wait_for_next_try(cid).await,
+                (None, None) => pending().await,
+            }
         }
     }
 
@@ -207,6 +210,14 @@ impl Supply {
         let (fetches, now) = (&self.transfers.parts.own_fetches, Instant::now());
         let share = || fetches.share(self.root, |_| true, || Mutex::new(now));
         *self.last_block.get_or_init(share).lock() = now;
+        self.set_without_source(None);
+    }
+
+    /// Records the time of the last block while no source is known for the next one.
+    pub(in super::super) fn set_without_source(&self, since: Option<Instant>) {
+        if let Some(origins) = &self.origins {
+            origins.set_without_source(since);
+        }
     }
 
     async fn sources(&self) -> Arc<Sources> {
