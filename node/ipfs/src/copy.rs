@@ -271,6 +271,7 @@ impl Origins {
         let request = || request().inspect(|_| has_ended.store(true, Ordering::Relaxed));
         let source = DuringRequest {
             gateways,
+            stored: node.stored_blocks(),
             has_ended,
         };
         let copy = copy_dag(node, &source, part, progress);
@@ -289,6 +290,7 @@ impl Origins {
 #[derive(Debug)]
 struct DuringRequest<'a> {
     gateways: &'a GatewaySource,
+    stored: Arc<dyn StoredBlocks>,
     has_ended: &'a AtomicBool,
 }
 
@@ -302,6 +304,10 @@ impl BlockSource for DuringRequest<'_> {
                 return block;
             }
             sleep(NEXT_TRY_DELAY).await;
+            // The node may have found another source.
+            if let Some(BlockState::Whole(data)) = self.stored.read(&[*cid]).await?.pop() {
+                return Ok(data);
+            }
         }
     }
 }

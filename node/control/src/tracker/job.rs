@@ -66,6 +66,11 @@ impl Job {
     fn is_local(&self) -> bool {
         self.priority == Priority::Local
     }
+
+    /// Returns whether new pins of a tenant wait for the place of the job.
+    pub(super) fn has_rivals(&self) -> bool {
+        (self.rivals.as_ref()).is_some_and(|rivals| rivals.load(Ordering::Relaxed) > 0)
+    }
 }
 
 /// Result of a job.

@@ -61,9 +61,11 @@ impl Workers {
         [retry, Some(self.all.take(line as u64).await)]
     }
 
-    /// Returns whether another job waits for the worker of a job with this priority.
-    fn is_needed(&self, priority: Priority) -> bool {
-        self.all.waiting() > 0 || priority == Priority::Retry && self.retries.waiting() > 0
+    /// Returns whether another pin waits for the worker of a job, or for its place among those of a tenant.
+    fn is_needed(&self, job: &Job) -> bool {
+        self.all.waiting() > 0
+            || job.priority == Priority::Retry && self.retries.waiting() > 0
+            || job.has_rivals()
     }
 }
 
@@ -104,7 +106,7 @@ impl JobContext {
     pub(super) async fn wait_to_give_way(&self, job: &Job, root: &Cid) -> Duration {
         loop {
             sleep(CHECK_INTERVAL).await;
-            if self.workers.is_needed(job.priority)
+            if self.workers.is_needed(job)
                 && let Some(time) = self.parts.ipfs.time_without_source(root)
             {
                 return Duration::from_secs(time.as_secs());
@@ -157,11 +159,7 @@ impl JobContext {
         // unavailable.
         let is_unavailable = search.is_some_and(|search| search.is_complete())
             || time >= FIRST_BLOCK_TIMEOUT_MAX
-            || self.load.borrow().runnable == 0
-                && job
-                    .rivals
-                    .as_ref()
-                    .is_none_or(|n| n.load(Ordering::Relaxed) == 0)
+            || self.load.borrow().runnable == 0 && !job.has_rivals()
             || job.failures >= INCOMPLETE_SEARCHES_MAX;
         let phase = match is_unavailable {
             true => PinPhase::PinError,

@@ -136,7 +136,8 @@ impl DagFetch<'_> {
             || session.is_some_and(Session::is_waiting_for_http)
             || supply.is_some_and(Supply::is_waiting);
         if let Some(supply) = supply {
-            let lacks_source = !is_waiting && session.is_some_and(Session::lacks_source);
+            let lacks_source =
+                !is_waiting && !supply.has_requests() && session.is_some_and(Session::lacks_source);
             supply.set_without_source(lacks_source.then_some(*last_block));
         }
         if last_block.elapsed() >= self.stall_timeout {

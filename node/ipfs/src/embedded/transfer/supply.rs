@@ -52,6 +52,8 @@ pub(in super::super) struct Supply {
     /// Latest sources and their time. Concurrent requests share a lookup.
     sources: tokio::sync::Mutex<Option<(Instant, Arc<Sources>)>>,
     gateway_blocks: Semaphore,
+    /// Has a clone for each running request to members or gateways.
+    requests: Arc<()>,
     skipped_until: Mutex<BTreeMap<PeerId, Instant>>,
     /// Time of the last block, once there is one. Relays read it.
     last_block: OnceLock<Arc<Mutex<Instant>>>,
@@ -105,6 +107,7 @@ impl Supply {
             origins: transfers.origins(&root),
             sources: tokio::sync::Mutex::default(),
             gateway_blocks: Semaphore::new(GATEWAY_BLOCKS_MAX),
+            requests: Arc::default(),
             skipped_until: Mutex::default(),
             last_block: OnceLock::new(),
         }
@@ -138,6 +141,7 @@ impl Supply {
     pub(in super::super) async fn get(&self, cid: &Cid) -> Result<Option<Bytes>, IpfsError> {
         check_supported(cid)?;
         self.transfers.parts.denylist.check_cid(cid)?;
+        let _running = self.requests.clone();
         let (sources, mut tried) = (self.sources().await, Vec::new());
         let has_gateways = self
             .origins
@@ -167,6 +171,7 @@ impl Supply {
         &self,
         cid: &Cid,
     ) -> Result<Option<Bytes>, IpfsError> {
+        let _running = self.requests.clone();
         match &self.origins {
             Some(origins) => Box::pin(origins.fetch(&self.transfers.parts, cid)).await,
             None => Ok(None),
@@ -203,6 +208,11 @@ impl Supply {
     /// Returns whether a block of the pin waits for a gateway that works.
     pub(in super::super) fn is_waiting(&self) -> bool {
         self.origins.as_deref().is_some_and(PinOrigins::is_waiting)
+    }
+
+    /// Returns whether a member or a gateway may still send a block.
+    pub(in super::super) fn has_requests(&self) -> bool {
+        Arc::strong_count(&self.requests) > 1
     }
 
     /// Records that the node has got a block of the pin, from any source.
