@@ -126,7 +126,8 @@ impl Client {
         ))
     }
 
-    /// Replaces the retention of a folder, and unpins the versions that it does not keep.
+    /// Changes the retention of a folder, and unpins the versions that it does not keep.
+    /// A rule that `retention` lacks stays. Without any rule, the folder keeps all versions.
     pub async fn set_retention(
         &self,
         name: &str,

@@ -81,11 +81,13 @@ pub(crate) const LEVEL_REVISIONS: u32 = 22;
 /// Feature level from which the cluster remembers unfinished restores, and a name takes over each claim that stands in for it.
 #[doc(hidden)]
 pub const LEVEL_RESTORES: u32 = 23;
+/// Feature level from which a request changes only the rules of a retention that it names. It has no command of its own.
+pub(crate) const LEVEL_RETENTION: u32 = 24;
 /// Highest feature level that this version supports. A new kind of records raises it.
-pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_RESTORES {
+pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_RETENTION {
     Kind::LEVEL_MAX
 } else {
-    LEVEL_RESTORES
+    LEVEL_RETENTION
 };
 
 /// Format of the body of a log entry, on disk and between peers.

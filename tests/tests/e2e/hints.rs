@@ -133,6 +133,8 @@ fn only_removals_print_an_undo() {
             check(0, "folder save DIR photos", 0);
         }
         check(0, "folder set photos --keep-within 20d", 0);
+        check(0, "folder set photos --keep 2", 0);
+        check(0, "folder set photos --keep all", 0);
         check(0, "folder set photos --keep 2", 1);
         check(0, "folder rm photos", 1);
 

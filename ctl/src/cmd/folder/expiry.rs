@@ -15,17 +15,17 @@ use crate::cmd::{CommandContext, clock, undo::Undo};
 const NEVER: Timestamp = Timestamp(u64::MAX);
 
 impl CommandContext {
-    /// Returns whether a retention ends a version of a folder at once.
+    /// Returns whether the request for a retention ends a version of a folder at once.
     pub(super) async fn ends_version(
         &self,
         name: &str,
         retention: Retention,
     ) -> Result<bool, Error> {
         Ok(match self.client.folder(name).await? {
-            Some(folder)
-                if !folder.newest.incomplete && retention.is_exceeded_by(folder.versions) =>
-            {
-                is_due(self.end_of_oldest(&folder, retention).await)
+            Some(folder) if !folder.newest.incomplete => {
+                let retention = folder.retention.changed_by(retention);
+                retention.is_exceeded_by(folder.versions)
+                    && is_due(self.end_of_oldest(&folder, retention).await)
             }
             _ => false,
         })
@@ -70,7 +70,7 @@ impl<'a> Expiry<'a> {
             keeps_retention: true,
         };
         if let Some(folder) = folder
-            && let retention = new.unwrap_or(folder.retention)
+            && let retention = new.map_or(folder.retention, |new| folder.retention.changed_by(new))
             && retention.is_exceeded_by(folder.versions + 1)
         {
             expiry.line = expiry.undo.line().await?;

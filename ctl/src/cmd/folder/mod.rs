@@ -70,13 +70,13 @@ pub(crate) enum FolderArgs {
     },
 }
 
-/// Flags that replace the retention of a folder.
+/// Flags that change the retention of a folder.
 #[derive(Debug, Args)]
 pub(crate) struct RetentionFlags {
-    /// Keep this many of the newest versions, or "all" [default: as before, at first all]
+    /// Keep this many of the newest versions, or "all", which also ends --keep-within [default: as before, at first all]
     #[arg(long, value_name = "N")]
     keep: Option<String>,
-    /// Keep each version for this time after its replacement, such as 30d; adds to --keep
+    /// Keep each version for this time after its replacement, such as 30d; adds to --keep [default: as before]
     #[arg(long, value_name = "DURATION")]
     keep_within: Option<String>,
 }

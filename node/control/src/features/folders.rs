@@ -211,7 +211,7 @@ impl Folders<'_> {
             .boxed())
     }
 
-    /// Replaces the retention, and ends the versions that it does not keep.
+    /// Changes the retention, and ends the versions that it does not keep.
     pub async fn retain(
         &self,
         name: &str,

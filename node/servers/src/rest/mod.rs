@@ -172,7 +172,7 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         "folder", "Return a folder with its newest version", parameters(&[READ]), json::<FolderInfo>(),
         errors(&[400, 404, 409, 500, 503]);
     POST "/folders/{name}" Pin, tenants => folders::retain(r).await;
-        "folderSet", "Replace the retention of a folder", parameters(&[RETENTION]), json::<FolderInfo>(),
+        "folderSet", "Change the retention of a folder", parameters(&[RETENTION]), json::<FolderInfo>(),
         errors(&[400, 404, 409, 500, 503]);
     DELETE "/folders/{name}" Admin, tenants => folders::remove(r).await;
         "folderRemove", "Remove a folder, and unpin its versions", errors(&[400, 404, 409, 500, 503]);

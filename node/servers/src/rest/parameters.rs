@@ -206,8 +206,8 @@ parameters! {
         "follows", Integer, "Revision of the folder before the files were listed, or 0. If another upload has ended since, a new version is incomplete. Retention and options that are newer stay. The default is the revision at the start of the request.";
     }
     RETENTION {
-        "keep", Text, "Number of the newest versions of the folder that stay, or `all`.";
-        "keep-within", Text, "Time for which a replaced version stays, such as 30d.";
+        "keep", Text, "Number of the newest versions of the folder that stay, or `all`, which also ends `keep-within`. Default: as before.";
+        "keep-within", Text, "Time for which a replaced version stays, such as 30d. Default: as before.";
     }
     DIFF {
         "from", Text, "First version. Default: the one before the second.";

@@ -52,6 +52,19 @@ impl Retention {
         }
     }
 
+    /// Returns this retention after a request. A rule that the request lacks stays, unless the request keeps all versions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn changed_by(self, request: Self) -> Self {
+        match request == Self::default() {
+            true => request,
+            false => Self {
+                count: request.count.or(self.count),
+                seconds: request.seconds.or(self.seconds),
+            },
+        }
+    }
+
     /// Returns whether the oldest of this many versions ends, now or with its age.
     #[doc(hidden)]
     #[must_use]
@@ -135,7 +148,7 @@ pub struct VersionOptions {
     /// Text for the list of the versions.
     #[serde(rename = "m")]
     pub message: String,
-    /// New retention of the folder. `None` keeps the present one.
+    /// Rules of the retention that change. Without any rule, the folder keeps all versions. `None` changes nothing.
     #[serde(rename = "r")]
     pub retention: Option<Retention>,
     /// Whether the client could not read some files. No version expires until a complete one follows.

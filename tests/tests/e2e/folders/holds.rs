@@ -1,10 +1,61 @@
-//! A version without a pin holds up the retention.
+//! Versions that the retention must not end.
 
 use std::fs;
 
 use ipfs_cluster_tests::{Cluster, Setup};
 
 use crate::{owners::run, run_test};
+
+#[test]
+fn flag_of_the_retention_changes_only_its_own_rule() {
+    run_test(async {
+        let (cluster, dir) = (
+            Cluster::start(Setup::with_peers(1)).await,
+            tempfile::tempdir().unwrap(),
+        );
+        let save = format!("save {}", dir.path().display());
+        for (step, (command, versions, kept)) in [
+            (
+                format!("{save} f --keep-within 90d"),
+                1,
+                "those of the last 90d",
+            ),
+            (
+                format!("{save} f --keep 1"),
+                2,
+                "the newest 1 and those of the last 90d",
+            ),
+            (
+                format!("{save} f"),
+                3,
+                "the newest 1 and those of the last 90d",
+            ),
+            (
+                "set f --keep 3".into(),
+                3,
+                "the newest 3 and those of the last 90d",
+            ),
+            (
+                "set f --keep-within 1s".into(),
+                3,
+                "the newest 3 and those of the last 1s",
+            ),
+            ("set f --keep all".into(), 3, "all"),
+            ("set f --keep 2".into(), 2, "the newest 2"),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            fs::write(dir.path().join("file"), step.to_string()).unwrap();
+            let printed = run(&cluster.peers[0], 0, &format!("folder {command}"));
+            assert!(
+                printed.contains(&format!("f has {versions} version"))
+                    && printed.contains(&format!("keeps {kept}\n")),
+                "{command}: {printed}"
+            );
+        }
+    });
+}
 
 #[test]
 fn version_without_a_pin_pushes_out_no_other() {

@@ -145,10 +145,10 @@ impl VersionRequest {
             }
         }
         if let Some((folder, wanted)) = query::site(state, key)?.zip(self.options.retention)
-            && folder.history.retention != wanted
+            && folder.history.retention.changed_by(wanted) != folder.history.retention
         {
             found.push(format!(
-                "{name} has changed meanwhile, so it does not have the requested retention; to replace that, run `ipfs-cluster-ctl folder set {name}` with --keep or --keep-within"
+                "{name} has changed meanwhile, so it does not have the requested retention; to change that, run `ipfs-cluster-ctl folder set {name}` with --keep or --keep-within"
             ));
         }
         Ok(found)

@@ -5,7 +5,7 @@
 use super::revisions::Outcome;
 use crate::{
     claim::Deployment,
-    command::{LEVEL_VERSIONS, Rejection},
+    command::{LEVEL_RETENTION, LEVEL_VERSIONS, Rejection},
     pin::PinSpec,
     placement::{MAX_SIZE_KEY, RULES_KEY},
     records::{
@@ -125,11 +125,18 @@ impl CommandContext<'_> {
             }
         }
         let retention = &mut folder.history.retention;
-        *retention = match outcome.keeps_settings {
-            true => retention.widened_by(options.retention),
-            false => options.retention.unwrap_or(*retention),
+        *retention = match (outcome.keeps_settings, options.retention) {
+            (false, Some(request)) => self.changed_retention(*retention, request),
+            (_, request) => retention.widened_by(request),
         };
         self.write_version(&newest)
+    }
+
+    fn changed_retention(&self, present: Retention, request: Retention) -> Retention {
+        match self.header.feature_level >= LEVEL_RETENTION {
+            true => present.changed_by(request),
+            false => request,
+        }
     }
 
     /// Returns the oldest versions that the count does not keep, each with the end of its time.
@@ -226,7 +233,7 @@ impl CommandContext<'_> {
         retention: Retention,
     ) -> Result<(), CommandError> {
         let mut folder = self.existing_site(key)?;
-        folder.history.retention = retention;
+        folder.history.retention = self.changed_retention(folder.history.retention, retention);
         self.note_settings(&mut folder);
         self.schedule_expiry(&mut folder)?;
         Ok(self.write_site(folder, Some("retention".to_owned()))?)

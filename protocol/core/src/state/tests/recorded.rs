@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use crate::{
     command::{
-        CommandBatch, ENTRY_FORMAT, FEATURE_LEVEL_MAX, LEVEL_CLAIMS, LEVEL_REVISIONS, Outcome,
+        CommandBatch, ENTRY_FORMAT, FEATURE_LEVEL_MAX, LEVEL_CLAIMS, LEVEL_RETENTION,
+        LEVEL_REVISIONS, Outcome,
     },
     id::LogIndex,
     limits::ENTRY_BYTES_MAX,
@@ -79,12 +80,17 @@ fn recorded_revisions_lead_to_recorded_hashes() {
     check_log(include_str!("log-level-22.txt"));
 }
 
+#[test]
+fn recorded_restores_lead_to_recorded_hashes() {
+    check_log(include_str!("log-level-23.txt"));
+}
+
 /// A new level needs a further log, whose test takes over the assertion.
 #[test]
 fn highest_level_has_a_recorded_log() {
-    let levels = check_log(include_str!("log-level-23.txt"));
-    // That level has no command of its own.
-    for level in (LEVEL_CLAIMS..=FEATURE_LEVEL_MAX).filter(|level| *level != LEVEL_REVISIONS) {
+    let levels = check_log(include_str!("log-level-24.txt"));
+    let has_command = |level: &u32| ![LEVEL_REVISIONS, LEVEL_RETENTION].contains(level);
+    for level in (LEVEL_CLAIMS..=FEATURE_LEVEL_MAX).filter(has_command) {
         assert!(
             levels.contains(&level),
             "no recorded command has feature level {level}; see \"Stay compatible\" in CONTRIBUTING.md"

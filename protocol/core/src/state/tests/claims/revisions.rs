@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use super::{TestState, add_claim, at_level, cid, target, tenants::sized, trash::edit};
 use crate::{
     claim::{ClaimCommand, Deployment, Owner},
-    command::{Command, LEVEL_REVISIONS},
+    command::{Command, LEVEL_RETENTION, LEVEL_REVISIONS},
     edit::PinEdit,
     pin::Replication,
     placement::{MAX_SIZE_KEY, RULES_KEY},
@@ -78,6 +78,32 @@ pub(super) fn commands(state: &TestState, n: u8, choice: u8) -> Vec<Command> {
     }
     commands.extend(save(n, follows, 1, (1, &[("for", "one")])));
     commands
+}
+
+#[test]
+fn request_changes_only_the_rules_that_it_names() {
+    let within = Retention {
+        seconds: NonZeroU64::new(3600),
+        ..keep(0)
+    };
+    for (level, seconds) in [
+        (LEVEL_RETENTION, within.seconds),
+        (LEVEL_RETENTION - 1, None),
+    ] {
+        let state = &mut at_level(3, level);
+        let with_count = |count| Retention {
+            seconds,
+            ..keep(count)
+        };
+        apply_all(state, save(1, 0, 0, (1, &[])));
+        state.apply_ok(Command::Claim(ClaimCommand::Retain(KEY.to_owned(), within)));
+        state.apply_ok(retain(5));
+        assert_eq!(history(state).retention, with_count(5));
+        apply_all(state, save(2, history(state).revision(), 1, (1, &[])));
+        assert_eq!(history(state).retention, with_count(1));
+        state.apply_ok(retain(0));
+        assert_eq!(history(state).retention, Retention::default());
+    }
 }
 
 #[test]
