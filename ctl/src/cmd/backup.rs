@@ -26,7 +26,7 @@ use ipfs_cluster_protocol::{
     api::pin::{Pin, PinOptions},
     api::time::Time,
     export::parse_reader,
-    units::format_size,
+    units::{format_count, format_size},
 };
 use serde::Serialize;
 
@@ -206,6 +206,25 @@ fn check_list(args: &RestoreArgs) -> Result<(), CommandError> {
         }
     }
     Ok(())
+}
+
+/// Fails if a pipe has ended before the last pin of the backup. A file is checked before its restore.
+fn check_piped_pins(
+    path: &Path,
+    pins: u64,
+    records: Option<&RecordBackup>,
+) -> Result<(), CommandError> {
+    let expected = records.map_or(0, |records| records.summary.pins);
+    if pins >= expected || path.is_file() {
+        return Ok(());
+    }
+    let cause = format!(
+        "the input has ended after {} of the {} in the backup",
+        format_count(pins),
+        counted(expected, "pin")
+    );
+    let hint = "check the program that writes the list, save its output as a file, and restore that with --records";
+    Err(CommandError::local("reading the backup", cause).with_hint(hint))
 }
 
 /// Returns the backup to which a manifest or a file of records belongs.
@@ -473,19 +492,15 @@ impl CommandContext {
                 .begin_restore(start, fit.selection(), args.dry_run)
                 .await?;
         }
-        let exit = self.send_list(&args, records, former).await;
-        unfinished
-            .end(!is_cut && matches!(exit, Ok(ExitReason::Success)))
-            .await?;
-        if is_cut
-            && exit
-                .as_ref()
-                .is_ok_and(|exit| *exit != ExitReason::Cancelled)
-        {
+        let mut exit = self.send_list(&args, records, former).await;
+        if is_cut && exit.as_ref().is_ok_and(|it| *it != ExitReason::Cancelled) {
             let cause = format!("{} lacks pins of the backup", args.file.display());
             let hint = "use a complete copy, or accept this file with --records";
-            return Err(CommandError::local("reading the backup", cause).with_hint(hint));
+            exit = Err(CommandError::local("reading the backup", cause).with_hint(hint));
         }
+        unfinished
+            .end(matches!(exit, Ok(ExitReason::Success)))
+            .await?;
         exit
     }
 
@@ -515,15 +530,16 @@ impl CommandContext {
             path: args.file.clone(),
             columns: None,
         };
-        let exit = self.change_pins(job, input.into()).await?;
+        let (exit, pins) = self.change_and_count_pins(job, input.into()).await?;
         if exit == ExitReason::Cancelled {
             return Ok(exit);
         }
+        let checked = check_piped_pins(&args.file, pins, records.as_ref());
         self.note_expired(&args.file);
         // Earlier rules would reject the pins that the cluster had in spite of them.
         let mut restored = Ok(());
         if let Some(records) = &mut records {
-            if exit != ExitReason::Success
+            if (exit != ExitReason::Success || checked.is_err())
                 && let Some((problem, next)) = hold_back_catalogs(records)
             {
                 eprintln!("warning: {problem}\nnext: {next}");
@@ -538,6 +554,6 @@ impl CommandContext {
         }
         self.restore_former(former, args).await?;
         restored?;
-        Ok(exit)
+        checked.map(|()| exit)
     }
 }

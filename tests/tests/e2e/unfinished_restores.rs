@@ -71,7 +71,8 @@ fn killed_restore_warns_until_its_repetition() {
         // Neither a part nor another backup has the rest.
         run(peer, 0, &format!("backup --content --name a {path}/part"));
         run(new, 0, &format!("restore {path}/part"));
-        run(new, 0, &format!("restore - --records {path}/list.records"));
+        let cut = run(new, 1, &format!("restore - --records {path}/list.records"));
+        assert!(cut.contains("ended after 0 of the 2 pins"), "{cut}");
         run(new, 0, &format!("restore --only-name a {path}/copy"));
         assert!(run(new, 0, &format!("backup {path}/other")).contains(WARNING));
         assert!(run(new, 0, &format!("backup {path}/other")).contains("other.old-"));
@@ -80,6 +81,10 @@ fn killed_restore_warns_until_its_repetition() {
         assert!(!records.contains("restore"), "{records}");
         assert!(run(new, 0, &format!("restore {path}/other")).contains("repeat that restore"));
         assert!(warns(new));
+        let records = format!("{path}/list.records");
+        let mut piped = start(new, &["--tenant", "alice", "-", "--records", &records]);
+        write!(piped.stdin.take().unwrap(), "{list}").unwrap();
+        assert!(piped.wait().unwrap().success());
         run(new, 1, "--tenant alice restore --abandon");
         run(new, 0, &format!("restore {path}/list"));
         assert!(!warns(new));
