@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use console::measure_text_width;
 use futures::TryStreamExt;
 use ipfs_cluster_protocol::{
     api::{event::Event, query::Query, time::Time},
@@ -81,7 +82,10 @@ impl CommandContext {
             true => members(&self.client).await.unwrap_or_default(),
             false => Vec::new(),
         };
-        let lines = EventLines::new(peers.into_iter().map(|peer| (peer.id, peer.name)));
+        let lines = EventLines::new(
+            peers.into_iter().map(|peer| (peer.id, peer.name)),
+            self.encoding.table_width(),
+        );
         if is_text {
             output::write(&lines.heading())?;
         }
@@ -173,22 +177,33 @@ impl Text for PrintedEvent {
 struct EventLines {
     names: BTreeMap<PeerId, String>,
     name_width: usize,
+    /// Width of the terminal. A detail that exceeds it gets a line of its own.
+    width: Option<usize>,
 }
 
 impl EventLines {
-    fn new(peers: impl IntoIterator<Item = (PeerId, String)>) -> Self {
+    fn new(peers: impl IntoIterator<Item = (PeerId, String)>, width: Option<usize>) -> Self {
         let named = peers.into_iter().filter(|(_, name)| !name.is_empty());
         let names: BTreeMap<_, _> = named.map(|(id, name)| (id, printable(&name))).collect();
         let longest = names.values().map(|name| name.chars().count()).max();
         Self {
             names,
             name_width: longest.unwrap_or_default().max(4),
+            width,
         }
     }
 
     fn row(&self, time: &str, index: &str, event: &str, peer: &str, detail: &str) -> String {
         let width = self.name_width;
-        format!("{time:<19}  {index:<9}  {event:<15}  {peer:<width$}  {detail}\n")
+        let start = format!("{time:<19}  {index:<9}  {event:<15}  {peer:<width$}");
+        let line = format!("{start}  {detail}");
+        match self
+            .width
+            .is_some_and(|width| measure_text_width(&line) > width)
+        {
+            true => format!("{}\n  {detail}\n", start.trim_end()),
+            false => line + "\n",
+        }
     }
 
     fn heading(&self) -> String {
@@ -238,12 +253,13 @@ mod tests {
     #[test]
     fn lines_are_aligned_and_have_names() {
         let id: PeerId = PEER.parse().unwrap();
-        let lines = EventLines::new([(id.clone(), "peer4".to_owned())]);
-        let event = Event {
+        let within = |width| EventLines::new([(id.clone(), "peer4".to_owned())], width);
+        let lines = within(None);
+        let mut event = Event {
             index: 88_201_733,
             time: Timestamp(1_766_000_000_000).into(),
             event_type: EventType::PeerDraining,
-            peer: Some(id),
+            peer: Some(id.clone()),
             cid: None,
             code: None,
             detail: String::new(),
@@ -253,6 +269,12 @@ mod tests {
             text,
             "TIME (UTC)           INDEX      EVENT            PEER   DETAIL\n\
              2025-12-17 19:33:20  88201733   peer.draining    peer4  -\n"
+        );
+        event.detail = "the peer has left the cluster".to_owned();
+        assert_eq!(lines.line(&event).lines().count(), 1);
+        assert_eq!(
+            within(Some(80)).line(&event),
+            "2025-12-17 19:33:20  88201733   peer.draining    peer4\n  the peer has left the cluster\n"
         );
     }
 }

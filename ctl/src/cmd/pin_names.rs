@@ -17,7 +17,7 @@ use ipfs_cluster_protocol::{
 };
 use tokio::time::timeout;
 
-use super::{CommandContext, folder::warn_if_incomplete, parse_link, searching};
+use super::{CommandContext, folder::warn_if_incomplete, parse_link, with_notice};
 use crate::{
     exit::CommandError,
     output::{advice::shell_quoted, table::printable},
@@ -278,7 +278,10 @@ impl CommandContext {
                 .any(|pin| !is_further(pin) && (pin.name != name || !has_own_name(pin)));
             Ok(own.iter().chain(&further).map(|pin| pin.cid).collect())
         };
-        match searching(&printable(name), found).await {
+        let notice = format!(
+            "looking up the name {name}; `ipfs-cluster-ctl overview` shows whether the cluster has a quorum"
+        );
+        match with_notice(&printable(&notice), found).await {
             Ok(_) if is_version => Err(self.refuse_versions(name).await),
             found => unique(name, found, "pin ls"),
         }

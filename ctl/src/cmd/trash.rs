@@ -28,8 +28,8 @@ use crate::{
     output::{
         self, Encoding, Text, format_time,
         maintenance::leaving_trash,
-        table::{Align, printable},
-        terminal,
+        table::{Align, CID, Column, NAME, SIZE, Table, printable},
+        terminal::note_hidden_cids,
         units::counted,
     },
 };
@@ -133,26 +133,20 @@ async fn print_table(
     mut rows: impl Stream<Item = Result<TrashEntry, Error>> + Unpin,
     width: usize,
 ) -> Result<(), CommandError> {
-    const COLUMNS: &[terminal::Column] = &[
-        terminal::NAME,
-        terminal::SIZE,
+    const COLUMNS: &[Column] = &[
+        NAME,
+        SIZE,
         ("REMOVED (UTC)", Align::Left, &[]),
         ("CAUSE", Align::Left, &[(4, 6)]),
         ("OWNER", Align::Left, &[(1, 0)]),
-        terminal::CID,
+        CID,
     ];
-    let (mut table, mut count) = (terminal::Table::new(COLUMNS, width), 0);
+    let (mut table, mut count) = (Table::within(COLUMNS, width), 0);
     while let Some(row) = rows.try_next().await? {
         let [cid, name, size, owner, _, cause] = fields(&row);
         let name = if name.is_empty() { cid.clone() } else { name };
-        output::write(&table.row(vec![
-            name,
-            size,
-            format_time(row.removed_at),
-            cause,
-            owner,
-            cid,
-        ]))?;
+        table.row([name, size, format_time(row.removed_at), cause, owner, cid]);
+        output::write(&table.ready())?;
         count += 1;
     }
     let lines = if count == 0 {
@@ -160,7 +154,9 @@ async fn print_table(
     } else {
         table.render() + "\n"
     };
-    output::write(&format!("{lines}{} in the trash\n", counted(count, "pin")))
+    output::write(&format!("{lines}{} in the trash\n", counted(count, "pin")))?;
+    note_hidden_cids(&table);
+    Ok(())
 }
 
 impl Text for TrashReport {

@@ -7,6 +7,7 @@ mod examples;
 use std::fmt::Write as _;
 
 use clap::{Arg, Command, builder::Resettable};
+use ipfs_cluster_runtime::command_line::grouped_help;
 
 use self::examples::EXAMPLES;
 use crate::args::NAME;
@@ -77,20 +78,7 @@ fn has_word(words: &str, word: &str) -> bool {
 
 /// Returns the commands as people see them. The caller has not called [`Command::build`].
 pub(crate) fn present(root: Command) -> Command {
-    let mut list = String::new();
-    for (title, names) in GROUPS {
-        let _ = write!(list, "\n  {title}:\n");
-        for command in names
-            .split(' ')
-            .filter_map(|name| root.find_subcommand(name))
-        {
-            let about = command.get_about().unwrap_or_default();
-            let _ = writeln!(list, "    {:<14} {about}", command.get_name());
-        }
-    }
-    let template = format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\nCommands:{list}\nOptions:\n{{options}}{{after-help}}"
-    );
+    let template = grouped_help(&root, &GROUPS);
     present_command(root, "").help_template(template)
 }
 

@@ -1,8 +1,25 @@
 //! Tables with aligned columns.
 
-use console::measure_text_width;
+use std::{collections::BTreeMap, mem::take};
+
+use console::{measure_text_width, truncate_str};
 pub(crate) use ipfs_cluster_protocol::api::input::printable;
 use ipfs_cluster_protocol::id::PeerId;
+
+/// Number of rows that determine the widths of the columns. Later rows are printed at once.
+const MEASURED_ROWS: usize = 1000;
+/// Space between two columns.
+const GAP: &str = "  ";
+
+/// Steps in which a column gives way: each has a turn and a width. The width 0 drops the column.
+type Steps = &'static [(u8, usize)];
+/// Heading, alignment and steps.
+pub(crate) type Column = (&'static str, Align, Steps);
+
+pub(crate) const NAME: Column = ("NAME", Align::Left, &[(2, 14), (5, 4)]);
+pub(crate) const SIZE: Column = ("SIZE", Align::Right, &[]);
+/// A shortened CID is useless, so it comes whole or not at all.
+pub(crate) const CID: Column = ("CID", Align::Left, &[(3, 0)]);
 
 /// Alignment of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,18 +29,30 @@ pub(crate) enum Align {
 }
 
 /// Table with headings. Cells can have ANSI colors.
-#[derive(Debug)]
 pub(crate) struct Table {
-    columns: Vec<Align>,
+    columns: Vec<(Align, Steps)>,
+    width: usize,
+    /// Rows that are not rendered yet, at first with the headings.
     rows: Vec<Vec<String>>,
+    widths: Option<Vec<usize>>,
 }
 
 impl Table {
-    /// Creates a table with these headings.
+    /// Creates a table of any width.
     pub(crate) fn new(columns: &[(&str, Align)]) -> Self {
+        let columns = columns.iter().map(|(name, align)| (*name, *align, &[][..]));
+        Self::within(&Vec::from_iter(columns), usize::MAX)
+    }
+
+    /// Creates a table whose columns give way until it fits into a width.
+    pub(crate) fn within(columns: &[(&str, Align, Steps)], width: usize) -> Self {
         Self {
-            columns: columns.iter().map(|(_, align)| *align).collect(),
-            rows: vec![columns.iter().map(|(name, _)| (*name).to_owned()).collect()],
+            columns: Vec::from_iter(columns.iter().map(|(_, align, steps)| (*align, *steps))),
+            width,
+            rows: vec![Vec::from_iter(
+                columns.iter().map(|(name, ..)| (*name).to_owned()),
+            )],
+            widths: None,
         }
     }
 
@@ -32,31 +61,97 @@ impl Table {
         self.rows.push(cells.into_iter().collect());
     }
 
-    /// Returns the lines of the table.
-    pub(crate) fn render(&self) -> String {
-        let widths: Vec<usize> = (0..self.columns.len())
-            .map(|at| {
-                let cells = self.rows.iter().filter_map(|row| row.get(at));
-                cells
-                    .map(|cell| measure_text_width(cell))
-                    .max()
-                    .unwrap_or(0)
-            })
-            .collect();
+    /// Returns the lines that can be printed before the last row, so that the memory does not grow with the rows.
+    pub(crate) fn ready(&mut self) -> String {
+        match self.widths.is_some() || self.rows.len() > MEASURED_ROWS {
+            true => self.render(),
+            false => String::new(),
+        }
+    }
+
+    /// Returns whether the last column has had no space in the rendered lines.
+    pub(crate) fn lacks_last_column(&self) -> bool {
+        self.widths
+            .as_ref()
+            .is_some_and(|widths| widths.last() == Some(&0))
+    }
+
+    fn measure(&self) -> Vec<usize> {
+        let widest = |at: usize| {
+            let cells = self.rows.iter().filter_map(|row| row.get(at));
+            cells.map(|cell| measure_text_width(cell)).max()
+        };
+        let mut widths = Vec::from_iter((0..self.columns.len()).map(|at| widest(at).unwrap_or(0)));
+        let columns = self.columns.iter().enumerate();
+        let steps = columns.flat_map(|(at, (_, steps))| {
+            steps.iter().map(move |(turn, least)| (*turn, (at, *least)))
+        });
+        let steps = BTreeMap::from_iter(steps);
+        let excess = |widths: &[usize]| {
+            let used: usize = widths
+                .iter()
+                .filter(|width| **width > 0)
+                .map(|width| width + GAP.len())
+                .sum();
+            used.saturating_sub(self.width.saturating_add(GAP.len()))
+        };
+        let (natural, mut dropped) = (widths.clone(), Vec::new());
+        for (at, least) in steps.values().copied() {
+            match (excess(&widths), least) {
+                (0, _) => break,
+                (_, 0) => {
+                    // The other columns get the space back.
+                    dropped.push(at);
+                    widths.clone_from(&natural);
+                    dropped.iter().for_each(|at| widths[*at] = 0);
+                }
+                (excess, _) => {
+                    widths[at] = widths[at].saturating_sub(excess).max(least.min(widths[at]));
+                }
+            }
+        }
+        widths
+    }
+
+    /// Returns the remaining lines.
+    pub(crate) fn render(&mut self) -> String {
+        let widths = self.widths.take().unwrap_or_else(|| self.measure());
         let mut out = String::new();
-        for row in &self.rows {
-            let cells = row.iter().zip(&self.columns).zip(&widths);
-            let padded = cells.map(|((cell, align), width)| {
-                let padding = " ".repeat(width - measure_text_width(cell));
+        for row in take(&mut self.rows) {
+            let cells = row
+                .iter()
+                .zip(&self.columns)
+                .zip(&widths)
+                .filter(|(_, width)| **width > 0);
+            let cells = cells.map(|((cell, (align, steps)), width)| {
+                let cell = match measure_text_width(cell) > *width
+                    && steps.iter().any(|(_, least)| *least > 0)
+                {
+                    true => truncate_str(cell, *width, "…"),
+                    false => cell.into(),
+                };
+                let padding = " ".repeat(width.saturating_sub(measure_text_width(&cell)));
                 match align {
                     Align::Left => format!("{cell}{padding}"),
                     Align::Right => format!("{padding}{cell}"),
                 }
             });
-            out.push_str(padded.collect::<Vec<_>>().join("  ").trim_end());
+            out += Vec::from_iter(cells).join(GAP).trim_end();
             out.push('\n');
         }
+        self.widths = Some(widths);
         out
+    }
+
+    /// Returns the lines of a table within a width.
+    pub(crate) fn of(
+        columns: &[Column],
+        width: usize,
+        rows: impl Iterator<Item = Vec<String>>,
+    ) -> String {
+        let mut table = Self::within(columns, width);
+        rows.for_each(|row| table.row(row));
+        table.render()
     }
 }
 
@@ -77,5 +172,41 @@ mod tests {
         let text = console::strip_ansi_codes(&table.render()).into_owned();
         assert_eq!(text, "PEER    PINS\npeer1  1,000\n-          -\n");
         assert_eq!(printable("a\u{1b}[2J\nb"), "a [2J b");
+    }
+
+    #[test]
+    fn columns_give_way_until_the_table_fits() {
+        let (name, cid) = ("写真".repeat(10), "c".repeat(59));
+        let render = |width| {
+            let row = vec![name.clone(), "12 MB".to_owned(), cid.clone()];
+            let text = Table::of(&[NAME, SIZE, CID], width, [row].into_iter());
+            assert!(
+                text.lines().all(|line| measure_text_width(line) <= width),
+                "{text}"
+            );
+            (text.contains(&name), text.contains(&cid))
+        };
+        let shown = [120, 95, 80, 20].map(render);
+        assert_eq!(
+            shown,
+            [(true, true), (false, true), (true, false), (false, false)]
+        );
+    }
+
+    #[test]
+    fn long_table_is_printed_while_it_grows() {
+        let mut table = Table::within(&[NAME], 80);
+        let mut printed = |rows: usize| {
+            (0..rows)
+                .map(|_| {
+                    table.row(["a".to_owned()]);
+                    table.ready().lines().count()
+                })
+                .sum::<usize>()
+        };
+        assert_eq!(
+            [printed(MEASURED_ROWS - 1), printed(1), printed(1)],
+            [0, MEASURED_ROWS + 1, 1]
+        );
     }
 }

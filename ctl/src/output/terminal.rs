@@ -1,158 +1,34 @@
 //! Tables for a terminal, in place of the lines that the commands of Go IPFS Cluster print into a pipe.
 
-use std::{collections::BTreeMap, mem::take, time::Duration};
+use std::time::Duration;
 
-use console::{Style, Term, measure_text_width, truncate_str};
+use console::{Style, Term};
 use ipfs_cluster_protocol::{
     api::{
         overview::Overview,
         peers::RepoGc,
         pin::Pin,
         selection::ListedPin,
-        status::{GlobalPinInfo, TrackerStatus},
+        status::{GlobalPinInfo, PinInfoShort, TrackerStatus},
     },
     units::{format_count, format_size},
 };
 
 use super::{
     overview::state,
-    table::{Align, peer_label, printable},
+    table::{Align, CID, Column, NAME, SIZE, Table, peer_label, printable},
     text::{colored_status, format_time, relative_time},
     units::{self, counted},
     write,
 };
 use crate::exit::CommandError;
 
-/// Number of rows that determine the widths of the columns. Later rows are printed at once.
-const MEASURED_ROWS: usize = 1000;
-/// Space between two columns.
-const GAP: &str = "  ";
-
-/// Heading, alignment, and the steps in which a column gives way: each has a turn and a width. The width 0 drops the column.
-pub(crate) type Column = (&'static str, Align, &'static [(u8, usize)]);
-
-pub(crate) const NAME: Column = ("NAME", Align::Left, &[(2, 14), (5, 4)]);
-pub(crate) const SIZE: Column = ("SIZE", Align::Right, &[]);
-/// A shortened CID is useless, so it comes whole or not at all.
-pub(crate) const CID: Column = ("CID", Align::Left, &[(3, 0)]);
 const PEER: Column = ("PEER", Align::Left, &[(4, 8)]);
 
 /// Returns the width of standard output if it is a terminal.
 pub(crate) fn width() -> Option<usize> {
     let terminal = Term::stdout();
     terminal.is_term().then(|| terminal.size().1.into())
-}
-
-/// Table within a width, whose memory does not grow with its rows.
-pub(crate) struct Table {
-    columns: &'static [Column],
-    width: usize,
-    /// Rows until the widths are known, with the headings.
-    rows: Vec<Vec<String>>,
-    widths: Option<Vec<usize>>,
-}
-
-impl Table {
-    pub(crate) fn new(columns: &'static [Column], width: usize) -> Self {
-        Self {
-            columns,
-            width,
-            rows: vec![
-                columns
-                    .iter()
-                    .map(|(name, ..)| (*name).to_owned())
-                    .collect(),
-            ],
-            widths: None,
-        }
-    }
-
-    /// Adds a row, and returns the lines that are ready.
-    pub(crate) fn row(&mut self, cells: Vec<String>) -> String {
-        self.rows.push(cells);
-        match self.widths.is_some() || self.rows.len() > MEASURED_ROWS {
-            true => self.render(),
-            false => String::new(),
-        }
-    }
-
-    fn measure(&self) -> Vec<usize> {
-        let widest = |at: usize| {
-            self.rows
-                .iter()
-                .map(|row| measure_text_width(&row[at]))
-                .max()
-        };
-        let mut widths = Vec::from_iter((0..self.columns.len()).map(|at| widest(at).unwrap_or(0)));
-        let columns = self.columns.iter().enumerate();
-        let steps = columns.flat_map(|(at, (.., steps))| {
-            steps.iter().map(move |(turn, least)| (*turn, (at, *least)))
-        });
-        let steps = BTreeMap::from_iter(steps);
-        let excess = |widths: &[usize]| {
-            let used: usize = widths
-                .iter()
-                .filter(|width| **width > 0)
-                .map(|width| width + GAP.len())
-                .sum();
-            used.saturating_sub(self.width + GAP.len())
-        };
-        let (natural, mut dropped) = (widths.clone(), Vec::new());
-        for (at, least) in steps.values().copied() {
-            match (excess(&widths), least) {
-                (0, _) => break,
-                (_, 0) => {
-                    // The other columns get the space back.
-                    dropped.push(at);
-                    widths.clone_from(&natural);
-                    dropped.iter().for_each(|at| widths[*at] = 0);
-                }
-                (excess, _) => {
-                    widths[at] = widths[at].saturating_sub(excess).max(least.min(widths[at]));
-                }
-            }
-        }
-        widths
-    }
-
-    /// Returns the remaining lines.
-    pub(crate) fn render(&mut self) -> String {
-        let widths = self.widths.take().unwrap_or_else(|| self.measure());
-        let mut out = String::new();
-        for row in take(&mut self.rows) {
-            let cells = row
-                .iter()
-                .zip(self.columns)
-                .zip(&widths)
-                .filter(|(_, width)| **width > 0);
-            let cells = cells.map(|((cell, (_, align, steps)), width)| {
-                let cell = match measure_text_width(cell) > *width
-                    && steps.iter().any(|(_, least)| *least > 0)
-                {
-                    true => truncate_str(cell, *width, "…"),
-                    false => cell.into(),
-                };
-                let padding = " ".repeat(width.saturating_sub(measure_text_width(&cell)));
-                match align {
-                    Align::Left => format!("{cell}{padding}"),
-                    Align::Right => format!("{padding}{cell}"),
-                }
-            });
-            out += Vec::from_iter(cells).join(GAP).trim_end();
-            out.push('\n');
-        }
-        self.widths = Some(widths);
-        out
-    }
-
-    fn of(
-        columns: &'static [Column],
-        width: usize,
-        rows: impl Iterator<Item = Vec<String>>,
-    ) -> String {
-        let mut table = Self::new(columns, width);
-        String::from_iter(rows.map(|row| table.row(row))) + &table.render()
-    }
 }
 
 fn or_dash(text: Option<String>) -> String {
@@ -193,7 +69,7 @@ impl PinTable {
         };
         Self {
             view,
-            table: Table::new(columns, width),
+            table: Table::within(columns, width),
             pins: 0,
             bytes: 0,
             without_size: 0,
@@ -238,7 +114,8 @@ impl PinTable {
         self.pins += 1;
         self.bytes = self.bytes.saturating_add(size.unwrap_or(0));
         self.without_size += u64::from(size.is_none());
-        write(&self.table.row(cells))
+        self.table.row(cells);
+        write(&self.table.ready())
     }
 
     /// Prints the remaining rows and the totals.
@@ -255,14 +132,15 @@ impl PinTable {
             "{rows}\n{pins}, {}{unknown}\n",
             format_size(self.bytes)
         ))?;
-        if self
-            .table
-            .widths
-            .is_some_and(|widths| widths.last() == Some(&0))
-        {
-            eprintln!("note: a wider terminal, a pipe or --json shows the CIDs");
-        }
+        note_hidden_cids(&self.table);
         Ok(())
+    }
+}
+
+/// Follows a rendered table whose last column has the CIDs.
+pub(crate) fn note_hidden_cids(table: &Table) {
+    if table.lacks_last_column() {
+        eprintln!("note: a wider terminal, a pipe or --json shows the CIDs");
     }
 }
 
@@ -290,8 +168,12 @@ pub(super) fn pin(pin: &Pin) -> String {
     format!("{}\n{}", pin.cid, String::from_iter(lines))
 }
 
-/// Counts the holders by their status, with the errors first.
+/// Counts the holders by their status, with the errors first. A copy with a doubt does not count as pinned.
 fn summary(info: &GlobalPinInfo) -> String {
+    let label = |peer: &PinInfoShort| match peer.status {
+        TrackerStatus::Pinned if !peer.error.is_empty() => "in doubt",
+        status => status.as_str(),
+    };
     let mut peers = Vec::from_iter(
         info.peer_map
             .values()
@@ -304,11 +186,11 @@ fn summary(info: &GlobalPinInfo) -> String {
             peer.error.is_empty(),
         )
     });
-    let groups = peers.chunk_by(|a, b| a.status == b.status);
+    let groups = peers.chunk_by(|a, b| label(a) == label(b));
     let groups = groups.map(|group| {
         paint(
             group[0].status,
-            &format!("{} {}", group.len(), group[0].status.as_str()),
+            &format!("{} {}", group.len(), label(group[0])),
         )
     });
     let text = Vec::from_iter(groups).join(", ");
@@ -424,42 +306,4 @@ pub(super) fn collection(collected: &RepoGc, width: usize) -> String {
         "{table}\n{} removed{freed}\n{failures}",
         counted(total, "block")
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn columns_give_way_until_the_table_fits() {
-        let (name, cid) = ("写真".repeat(10), "c".repeat(59));
-        let render = |width| {
-            let row = vec![name.clone(), "12 MB".to_owned(), cid.clone()];
-            let text = Table::of(&[NAME, SIZE, CID], width, [row].into_iter());
-            assert!(
-                text.lines().all(|line| measure_text_width(line) <= width),
-                "{text}"
-            );
-            (text.contains(&name), text.contains(&cid))
-        };
-        let shown = [120, 95, 80, 20].map(render);
-        assert_eq!(
-            shown,
-            [(true, true), (false, true), (true, false), (false, false)]
-        );
-    }
-
-    #[test]
-    fn long_table_is_printed_while_it_grows() {
-        let mut table = Table::new(&[NAME], 80);
-        let mut printed = |rows: usize| {
-            (0..rows)
-                .map(|_| table.row(vec!["a".to_owned()]).lines().count())
-                .sum::<usize>()
-        };
-        assert_eq!(
-            [printed(MEASURED_ROWS - 1), printed(1), printed(1)],
-            [0, MEASURED_ROWS + 1, 1]
-        );
-    }
 }

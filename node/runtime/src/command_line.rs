@@ -1,10 +1,10 @@
-//! Flags in the syntax of Go programs, and the version of this build.
+//! Flags in the syntax of Go programs, the layout of the help, and the version of this build.
 //!
 //! Go accepts one or two dashes before any flag, values that start with a dash, and
 //! `-switch=false`. [`normalize_go_flags`] converts such flags to the syntax of clap, and keeps all
 //! other arguments.
 
-use std::{ffi::OsString, sync::LazyLock};
+use std::{ffi::OsString, fmt::Write as _, sync::LazyLock};
 
 use clap::{Arg, Command};
 
@@ -35,6 +35,26 @@ pub fn version_line(program: &str) -> String {
 pub fn without_help_commands(command: Command) -> Command {
     let command = command.disable_help_subcommand(true);
     command.mut_subcommands(without_help_commands)
+}
+
+/// Returns a template for the help that lists the commands in groups. Each group has a title, and names separated by spaces.
+#[doc(hidden)]
+#[must_use]
+pub fn grouped_help(root: &Command, groups: &[(&str, &str)]) -> String {
+    let mut list = String::new();
+    for (title, names) in groups {
+        let _ = write!(list, "\n  {title}:\n");
+        for command in names
+            .split(' ')
+            .filter_map(|name| root.find_subcommand(name))
+        {
+            let about = command.get_about().unwrap_or_default();
+            let _ = writeln!(list, "    {:<14} {about}", command.get_name());
+        }
+    }
+    format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\nCommands:{list}\nOptions:\n{{options}}{{after-help}}"
+    )
 }
 
 /// Converts the flags of a command line. The first argument is the name of the program. The caller
@@ -95,7 +115,8 @@ fn find_flag<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
     command.get_arguments().find(|arg| {
         let mut long = arg.get_all_aliases().unwrap_or_default();
         long.extend(arg.get_long());
-        let short = arg.get_short_and_visible_aliases().unwrap_or_default();
+        let mut short = arg.get_all_short_aliases().unwrap_or_default();
+        short.extend(arg.get_short());
         long.contains(&name) || short.iter().any(|short| name.chars().eq([*short]))
     })
 }

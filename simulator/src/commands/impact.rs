@@ -134,8 +134,9 @@ pub(super) fn execute(
 ) -> anyhow::Result<ExitCode> {
     let assumed = args.assumptions()?;
     let cluster = read(path, |file| ExportedCluster::read(file, assumed));
-    let mut cluster =
-        cluster.context("invalid export; use \"ipfs-cluster-service state export\"")?;
+    let mut cluster = cluster.context(
+        "invalid export; write the list of the pins with \"ipfs-cluster-ctl backup FILE\"",
+    )?;
     if seeded.what.scenario.is_some() {
         let scenario = seeded.load_for_export(cluster.peers.len())?;
         let settings = args.settings(&scenario.peer_config, &scenario.network);
@@ -187,6 +188,9 @@ fn print_cluster(cluster: &ExportedCluster, args: &ImpactArgs, settings: &Repair
         pins(cluster.pins),
         format_size(cluster.bytes),
         cluster.peers.len()
+    );
+    println!(
+        "copies not checked: assuming that each allocated one is whole, as when `overview` says OK"
     );
     let unknown = cluster.pins.saturating_sub(cluster.known_sizes);
     if unknown > 0 {

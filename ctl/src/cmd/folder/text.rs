@@ -16,7 +16,7 @@ use crate::{
     cmd::site::marked_target,
     output::{
         Text, format_time,
-        table::{Align, Table, printable},
+        table::{Align, CID, Column, NAME, Table, printable},
         units::counted,
     },
 };
@@ -117,14 +117,21 @@ pub(super) struct FolderTable(pub(super) Vec<FolderInfo>);
 
 impl Text for FolderTable {
     fn text(&self) -> String {
-        let mut table = Table::new(
-            &[
-                "NAME", "TENANT", "NEWEST", "SAVED", "SIZE", "VERSIONS", "KEEPS",
-            ]
-            .map(|name| (name, Align::Left)),
-        );
-        for folder in &self.0 {
-            table.row([
+        self.table(usize::MAX).unwrap_or_default()
+    }
+
+    fn table(&self, width: usize) -> Option<String> {
+        const COLUMNS: &[Column] = &[
+            NAME,
+            ("TENANT", Align::Left, &[(1, 0)]),
+            ("NEWEST", Align::Left, &[]),
+            ("SAVED", Align::Left, &[]),
+            ("SIZE", Align::Left, &[]),
+            ("VERSIONS", Align::Left, &[]),
+            ("KEEPS", Align::Left, &[(3, 16), (4, 0)]),
+        ];
+        let rows = self.0.iter().map(|folder| {
+            vec![
                 printable(&folder.name),
                 printable(folder.tenant.as_deref().unwrap_or("-")),
                 number(&folder.newest),
@@ -132,9 +139,9 @@ impl Text for FolderTable {
                 size(folder.newest.size),
                 folder.versions.to_string(),
                 describe_retention(folder.retention),
-            ]);
-        }
-        table.render()
+            ]
+        });
+        Some(Table::of(COLUMNS, width, rows))
     }
 }
 
@@ -144,21 +151,29 @@ pub(super) struct VersionTable(pub(super) Vec<VersionInfo>);
 
 impl Text for VersionTable {
     fn text(&self) -> String {
-        let mut table = Table::new(
-            &["VERSION", "SAVED", "SIZE", "ADDED", "CID", "MESSAGE"]
-                .map(|name| (name, Align::Left)),
-        );
-        for version in &self.0 {
-            table.row([
+        self.table(usize::MAX).unwrap_or_default()
+    }
+
+    fn table(&self, width: usize) -> Option<String> {
+        const COLUMNS: &[Column] = &[
+            ("VERSION", Align::Left, &[]),
+            ("SAVED", Align::Left, &[]),
+            ("SIZE", Align::Left, &[]),
+            ("ADDED", Align::Left, &[(5, 0)]),
+            CID,
+            ("MESSAGE", Align::Left, &[(2, 30), (4, 12), (6, 7)]),
+        ];
+        let rows = self.0.iter().map(|version| {
+            vec![
                 number(version),
                 format_time(version.deployed_at.whole_seconds()),
                 size(version.size),
                 size(version.added.or(version.size)),
                 printable(version.target.trim_start_matches("/ipfs/")),
                 printable(&version.message),
-            ]);
-        }
-        table.render()
+            ]
+        });
+        Some(Table::of(COLUMNS, width, rows))
     }
 }
 
