@@ -5,6 +5,7 @@ mod earlier;
 mod former;
 mod links;
 mod records;
+mod tally;
 mod unfinished;
 
 use std::{
@@ -26,7 +27,7 @@ use ipfs_cluster_protocol::{
     api::pin::{Pin, PinOptions},
     api::time::Time,
     export::parse_reader,
-    units::{format_count, format_size},
+    units::format_size,
 };
 use serde::Serialize;
 
@@ -34,7 +35,8 @@ use self::{
     former::{FormerFiles, Lists},
     links::{is_stream, open_stream, target},
     records::Fit,
-    unfinished::{Unfinished, with_other_pins},
+    tally::Tally,
+    unfinished::Unfinished,
 };
 pub(super) use self::{
     links::place_of_backup,
@@ -43,7 +45,7 @@ pub(super) use self::{
 };
 use super::{
     CommandContext,
-    bulk::{BulkAction, BulkJob, PinSource},
+    bulk::{BulkAction, BulkJob, PinSource, open},
     export::{self, ExportFlags},
     import::{ContentFlags, ImportArgs},
 };
@@ -122,7 +124,7 @@ pub(crate) struct RestoreArgs {
     /// Read the denylist of a list of pins from this file instead [default: FILE.deny]
     #[arg(long)]
     deny: Option<PathBuf>,
-    /// Reset pins and websites that differ from a list of pins, too
+    /// Reset the pins, websites and tenants that differ from a list of pins, too
     #[arg(long)]
     overwrite: bool,
     /// Restore the missing tokens of a list of pins, although they may have been revoked [default: only into a new cluster]
@@ -208,23 +210,20 @@ fn check_list(args: &RestoreArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Fails if a pipe has ended before the last pin of the backup. A file is checked before its restore.
-fn check_piped_pins(
-    path: &Path,
-    pins: u64,
-    records: Option<&RecordBackup>,
-) -> Result<(), CommandError> {
-    let expected = records.map_or(0, |records| records.summary.pins);
-    if pins >= expected || path.is_file() {
-        return Ok(());
-    }
-    let cause = format!(
-        "the input has ended after {} of the {} in the backup",
-        format_count(pins),
-        counted(expected, "pin")
-    );
-    let hint = "check the program that writes the list, save its output as a file, and restore that with --records";
-    Err(CommandError::local("reading the backup", cause).with_hint(hint))
+/// Returns the error for a list with fewer pins than its records name.
+fn lacks_pins(path: &Path) -> CommandError {
+    let (list, hint) = match path.is_file() {
+        true => (
+            path.display().to_string(),
+            "use a complete copy, or accept this file with --records",
+        ),
+        false => (
+            "the input".to_owned(),
+            "repeat the restore with the whole list; to accept this one, save it as a file first",
+        ),
+    };
+    let cause = format!("{list} lacks pins of the backup");
+    CommandError::local("reading the backup", cause).with_hint(hint)
 }
 
 /// Returns the backup to which a manifest or a file of records belongs.
@@ -483,20 +482,20 @@ impl CommandContext {
         }
         // Any text can pass for a list, so only one with records counts as a backup.
         let mut unfinished = Unfinished::default();
-        let is_cut = matches!(origin, Some((_, Fit::CutOff)));
-        if let Some((mut start, fit)) = origin {
-            if fit != Fit::Matching {
-                start = with_other_pins(start, &args.file);
-            }
+        let mut fit = Fit::Unchecked;
+        if let Some((start, own)) = origin {
+            fit = own;
+            let other_pins = (fit != Fit::Matching).then_some(&*args.file);
             unfinished = self
-                .begin_restore(start, fit.selection(), args.dry_run)
+                .begin_restore(start, (fit.selection(), other_pins), args.dry_run)
                 .await?;
         }
-        let mut exit = self.send_list(&args, records, former).await;
-        if is_cut && exit.as_ref().is_ok_and(|it| *it != ExitReason::Cancelled) {
-            let cause = format!("{} lacks pins of the backup", args.file.display());
-            let hint = "use a complete copy, or accept this file with --records";
-            exit = Err(CommandError::local("reading the backup", cause).with_hint(hint));
+        let mut exit = self.send_list(&args, records, former, &mut fit).await;
+        if fit == Fit::CutOff && exit.as_ref().is_ok_and(|it| *it != ExitReason::Cancelled) {
+            exit = Err(lacks_pins(&args.file));
+        }
+        if fit == Fit::Matching {
+            unfinished.set_whole();
         }
         unfinished
             .end(matches!(exit, Ok(ExitReason::Success)))
@@ -504,12 +503,13 @@ impl CommandContext {
         exit
     }
 
-    /// Sends the tenants, the pins, and then the other records.
+    /// Sends the tenants, the pins, and then the other records. Sets `fit` after the end of a pipe.
     async fn send_list(
         &self,
         args: &RestoreArgs,
         mut records: Option<RecordBackup>,
         mut former: FormerFiles,
+        fit: &mut Fit,
     ) -> Result<ExitReason, CommandError> {
         if let Some(records) = &records {
             match self.restore_tenants(records, args.options()).await {
@@ -526,20 +526,20 @@ impl CommandContext {
                 restore: true,
             },
         };
-        let input = PinSource::File {
-            path: args.file.clone(),
-            columns: None,
-        };
-        let (exit, pins) = self.change_and_count_pins(job, input.into()).await?;
+        let tally = Tally::default();
+        let input = PinSource::Reader(Box::new(tally.reader(open(&args.file)?)));
+        let exit = self.change_pins(job, input.into()).await?;
         if exit == ExitReason::Cancelled {
             return Ok(exit);
         }
-        let checked = check_piped_pins(&args.file, pins, records.as_ref());
+        if let Some(records) = records.as_ref().filter(|_| !args.file.is_file()) {
+            *fit = records::fit_of_pipe(&tally, &records.summary);
+        }
         self.note_expired(&args.file);
         // Earlier rules would reject the pins that the cluster had in spite of them.
         let mut restored = Ok(());
         if let Some(records) = &mut records {
-            if (exit != ExitReason::Success || checked.is_err())
+            if (exit != ExitReason::Success || *fit == Fit::CutOff)
                 && let Some((problem, next)) = hold_back_catalogs(records)
             {
                 eprintln!("warning: {problem}\nnext: {next}");
@@ -554,6 +554,6 @@ impl CommandContext {
         }
         self.restore_former(former, args).await?;
         restored?;
-        checked.map(|()| exit)
+        Ok(exit)
     }
 }

@@ -113,6 +113,7 @@ fn is_owned(command: &str) -> bool {
     match (words.next().unwrap_or_default(), words.next()) {
         // Only the operator gets explanations, and the token of a tenant may not suffice.
         ("pin", Some("explain")) | ("token", Some("create")) => false,
+        ("restore", Some("--abandon")) => false,
         ("tenant", _) => command == "tenant show",
         (first, _) => OWNED.contains(&first) && !command.contains(" --tenant "),
     }
@@ -165,7 +166,7 @@ mod tests {
             "next: ipfs-cluster-ctl +name publish CID, or `ipfs-cluster-ctl +ls`",
             "`*trash ls` shows the operator's; save it with `*get`",
             r#"run "*trash empty CID" and then "*pin rm CID", or run "^--tenant a pin rm CID""#,
-            "see `ipfs-cluster-ctl =overview`, `ipfs-cluster-ctl =pin explain CID` or `ipfs files ls`",
+            "see `ipfs-cluster-ctl =overview`, `ipfs-cluster-ctl =pin explain CID`, `ipfs-cluster-ctl =restore --abandon` or `ipfs files ls`",
             "ipfs-cluster-ctl --host h --tenant e trash restore; `connection save` keeps it",
             "`ipfs-cluster-ctl +restore --overwrite FILE`, `*token revoke NAME` or `~token create a --tenant e`",
         ] {

@@ -72,7 +72,7 @@ fn killed_restore_warns_until_its_repetition() {
         run(peer, 0, &format!("backup --content --name a {path}/part"));
         run(new, 0, &format!("restore {path}/part"));
         let cut = run(new, 1, &format!("restore - --records {path}/list.records"));
-        assert!(cut.contains("ended after 0 of the 2 pins"), "{cut}");
+        assert!(cut.contains("it has 0 pins, and the backup had 2"), "{cut}");
         run(new, 0, &format!("restore --only-name a {path}/copy"));
         assert!(run(new, 0, &format!("backup {path}/other")).contains(WARNING));
         assert!(run(new, 0, &format!("backup {path}/other")).contains("other.old-"));
@@ -81,13 +81,47 @@ fn killed_restore_warns_until_its_repetition() {
         assert!(!records.contains("restore"), "{records}");
         assert!(run(new, 0, &format!("restore {path}/other")).contains("repeat that restore"));
         assert!(warns(new));
-        let records = format!("{path}/list.records");
-        let mut piped = start(new, &["--tenant", "alice", "-", "--records", &records]);
-        write!(piped.stdin.take().unwrap(), "{list}").unwrap();
-        assert!(piped.wait().unwrap().success());
         run(new, 1, "--tenant alice restore --abandon");
         run(new, 0, &format!("restore {path}/list"));
         assert!(!warns(new));
+    });
+}
+
+#[test]
+fn whole_pipe_ends_the_warning_of_a_cut_one() {
+    run_test(async {
+        let (cluster, dir) = (
+            Cluster::start(Setup::with_peers(1)).await,
+            tempfile::tempdir().unwrap(),
+        );
+        let (peer, path) = (&cluster.peers[0], dir.path().display());
+        for name in ["a", "b"] {
+            http::add(peer.rest_port(), &format!("name={name}"), name.as_bytes()).await;
+        }
+        run(peer, 0, "tenant create alice --max-size 1GB");
+        run(peer, 0, &format!("backup {path}/list"));
+        let list = fs::read_to_string(dir.path().join("list")).unwrap();
+        let (first, records) = (list.lines().next().unwrap(), format!("{path}/list.records"));
+        for owner in [&[][..], &["--tenant", "alice"]] {
+            // An edited list is accepted, but is not the rest of the backup.
+            for (input, code, is_unfinished) in [
+                (first, 1, true),
+                (list.trim_end(), 0, true),
+                (&list, 0, false),
+            ] {
+                let mut restore = start(peer, &[owner, &["-", "--records", &records]].concat());
+                write!(restore.stdin.take().unwrap(), "{input}").unwrap();
+                let result = (restore.wait().unwrap().code(), warns(peer));
+                assert_eq!(result, (Some(code), is_unfinished), "{owner:?} {input}");
+            }
+        }
+        run(peer, 0, "tenant set alice --max-size 2GB");
+        let reset = run(
+            peer,
+            0,
+            &format!("restore --overwrite --dry-run {path}/list"),
+        );
+        assert!(reset.contains("tenants get the quotas"), "{reset}");
     });
 }
 

@@ -2,15 +2,18 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt::Display,
     fs::File,
-    io::{self, Read},
+    io,
     path::Path,
 };
 
 use ipfs_cluster_ctl::client::Error;
 use ipfs_cluster_protocol::{
     api::{
-        backup::{RecordBackup, RestoreOptions, RestoreResult, RestoredFolder, SavedRecord},
+        backup::{
+            BackupSummary, RecordBackup, RestoreOptions, RestoreResult, RestoredFolder, SavedRecord,
+        },
         export,
         input::decode_file,
     },
@@ -27,7 +30,10 @@ use ipfs_cluster_protocol::{
 };
 use sha2::{Digest, Sha256};
 
-use super::{BackupArgs, RestoreArgs, companion::Companion, former::Lists, is_stream, with_suffix};
+use super::{
+    BackupArgs, RestoreArgs, companion::Companion, former::Lists, is_stream, tally::Tally,
+    with_suffix,
+};
 use crate::{
     cmd::{CommandContext, read_input},
     exit::CommandError,
@@ -100,18 +106,41 @@ pub(super) fn set_aside(args: &BackupArgs) -> Result<(), CommandError> {
 
 /// Returns the number of pins in a file and its hash.
 fn examine_pins(path: &Path) -> io::Result<(u64, String)> {
-    let (mut file, mut hasher, mut lines) = (File::open(path)?, Sha256::new(), 0);
-    let mut buffer = vec![0; 64 * 1024];
-    let mut is_array = None;
-    while let read @ 1.. = file.read(&mut buffer)? {
-        is_array.get_or_insert_with(|| export::is_array(&decode_file(&buffer[..read])));
-        hasher.update(&buffer[..read]);
-        lines += buffer[..read].iter().filter(|byte| **byte == b'\n').count() as u64;
+    let tally = Tally::default();
+    io::copy(&mut tally.reader(File::open(path)?), &mut io::sink())?;
+    let pins = match tally.pins() {
+        Some(pins) => pins,
+        None => export::parse_reader(File::open(path)?).flatten().count() as u64,
+    };
+    Ok((pins, tally.sha256()))
+}
+
+/// Compares a piped list with the summary of its records after its end, and warns of a difference.
+pub(super) fn fit_of_pipe(tally: &Tally, summary: &BackupSummary) -> Fit {
+    if tally.sha256() == summary.pins_sha256 {
+        return Fit::Matching;
     }
-    if is_array == Some(true) {
-        lines = export::parse_reader(File::open(path)?).flatten().count() as u64;
+    // The reader refuses an array that is cut off.
+    let pins = tally.pins().unwrap_or(summary.pins);
+    warn_of_other_pins("the input", "its file of records", pins, summary);
+    match pins < summary.pins {
+        true => Fit::CutOff,
+        false => Fit::Unchecked,
     }
-    Ok((lines, hex::encode(hasher.finalize())))
+}
+
+fn warn_of_other_pins(
+    list: impl Display,
+    records: impl Display,
+    pins: u64,
+    summary: &BackupSummary,
+) {
+    eprintln!(
+        "warning: {list} was cut off, edited or replaced after {records} was written: it has {} pins, \
+         and the backup had {}",
+        format_count(pins),
+        format_count(summary.pins)
+    );
 }
 
 /// Returns the records in a file and its hash.
@@ -125,7 +154,7 @@ pub(in crate::cmd) fn read_records(path: &Path) -> Result<(RecordBackup, String)
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fit {
     Matching,
-    /// The pins come from a pipe, or the user has named the records, and so accepts an edited file.
+    /// The pins come from a pipe that has not ended, or the user has named the records, and so accepts an edited file.
     Unchecked,
     /// An older version may have replaced the pins. The records could then contain tokens that were revoked in between.
     Replaced,
@@ -166,12 +195,7 @@ pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<(RecordBackup, Fi
         Some((lines, _)) => lines,
     };
     let (pins, path) = (args.file.display(), path.display());
-    eprintln!(
-        "warning: {pins} was cut off, edited or replaced after {path} was written: it has {} pins, \
-         and the backup had {}",
-        format_count(lines),
-        format_count(backup.summary.pins)
-    );
+    warn_of_other_pins(pins, &path, lines, &backup.summary);
     if args.records.is_none() && !backup.records.is_empty() {
         eprintln!("warning: ignoring {path} with its tokens; to restore it, add --records {path}");
     }
@@ -308,6 +332,11 @@ impl CommandContext {
         );
         let result = self.client.restore_records(&tenants, options).await?;
         print_counts(tenants.records.iter(), &result, options);
+        if options.overwrite && result.restored.values().any(|count| *count > 0) {
+            eprintln!(
+                "warning: with --overwrite, tenants get the quotas, the domains and the state of the backup, and a lower quota shortens their trash"
+            );
+        }
         Ok(())
     }
 

@@ -29,7 +29,11 @@ use crate::{
 
 /// Restore with the ID under which the cluster knows it. It has none in a dry run, and while a peer has an older version.
 #[derive(Default)]
-pub(in crate::cmd) struct Unfinished<'a>(Option<(&'a Client, String)>);
+pub(in crate::cmd) struct Unfinished<'a> {
+    known: Option<(&'a Client, String)>,
+    /// Length of the start of the ID that all restores of this backup for the same owner share.
+    whole_len: usize,
+}
 
 fn short_hash(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..8])
@@ -46,11 +50,10 @@ pub(in crate::cmd) fn whole_restore(path: &Path, records: &RecordBackup) -> Rest
     RestoreStart::new(short_hash(&records.to_lines()), backup)
 }
 
-/// Describes the restore of other pins than those of the records. Only the same file repeats it, and nothing repeats a pipe.
-pub(super) fn with_other_pins(mut start: RestoreStart, pins: &Path) -> RestoreStart {
+/// Identifies other pins than those of the records. Only the same file repeats their restore, and nothing repeats a pipe.
+fn id_of_other_pins(pins: &Path) -> String {
     let hash = pins.is_file().then(|| hash_file(pins).ok()).flatten();
-    start.id += &short_hash(&hash.unwrap_or_else(|| RandomState::new().hash_one(pins).to_string()));
-    start
+    short_hash(&hash.unwrap_or_else(|| RandomState::new().hash_one(pins).to_string()))
 }
 
 /// Returns whether a peer is too old to remember restores.
@@ -66,17 +69,24 @@ async fn current_warning(client: &Client) -> Option<String> {
 
 impl CommandContext {
     /// Precedes the first write of a restore. `selection` is empty for a whole backup, and otherwise the same in each repetition.
+    /// `other_pins` is a list that may differ from the one of the records.
     pub(in crate::cmd) async fn begin_restore(
         &self,
         mut start: RestoreStart,
-        selection: &str,
+        (selection, other_pins): (&str, Option<&Path>),
         dry_run: bool,
     ) -> Result<Unfinished<'_>, Error> {
         if dry_run {
             return Ok(Unfinished::default());
         }
+        // The end of a restore also ends those whose IDs start with its own.
+        start.id.extend(self.tenant.as_deref().map(short_hash));
+        let whole_len = start.id.len();
+        start.id.extend(other_pins.map(id_of_other_pins));
+        start
+            .id
+            .extend((!selection.is_empty()).then(|| short_hash(selection)));
         if self.tenant.is_some() || !selection.is_empty() {
-            start.id += &short_hash(&format!("{:?} {selection}", self.tenant));
             // Other logins must not learn the names of the pins of a tenant.
             start.backup += &match (&self.tenant, selection) {
                 (None, _) => format!(" {selection}"),
@@ -88,7 +98,10 @@ impl CommandContext {
         start.backup.truncate(end);
         match self.client.begin_restore(&start).await {
             Err(error) if is_unsupported(&error) => Ok(Unfinished::default()),
-            begun => begun.map(|()| Unfinished(Some((&self.client, start.id)))),
+            begun => begun.map(|()| Unfinished {
+                known: Some((&self.client, start.id)),
+                whole_len,
+            }),
         }
     }
 
@@ -120,9 +133,16 @@ impl CommandContext {
 }
 
 impl Unfinished<'_> {
+    /// Records that the list has turned out to be the one of its records, so that its end also ends the earlier attempts.
+    pub(super) fn set_whole(&mut self) {
+        if let Some((_, id)) = &mut self.known {
+            id.truncate(self.whole_len);
+        }
+    }
+
     /// Follows the last write. The restore stays unfinished unless the cluster has accepted all pins and records.
     pub(in crate::cmd) async fn end(self, is_complete: bool) -> Result<(), Error> {
-        match self.0 {
+        match self.known {
             Some((client, id)) if is_complete => {
                 client.end_restores(&id).await?;
                 if let Some(text) = current_warning(client).await {

@@ -35,7 +35,6 @@ pub(super) const BATCH_LINES_MAX: usize = 5000;
 const BATCH_BYTES: usize = 4 * 1024 * 1024;
 
 /// Pins that a command changes.
-#[derive(Debug)]
 pub(in crate::cmd) struct BulkInput {
     /// CIDs and links in the arguments.
     pub(in crate::cmd) targets: Vec<String>,
@@ -52,7 +51,6 @@ impl From<PinSource> for BulkInput {
 }
 
 /// Source of further pins.
-#[derive(Debug)]
 pub(in crate::cmd) enum PinSource {
     File {
         /// `-` is standard input.
@@ -60,6 +58,8 @@ pub(in crate::cmd) enum PinSource {
         /// Columns of a table.
         columns: Option<Columns>,
     },
+    /// List that is already open.
+    Reader(Box<dyn Read + Send>),
     /// Pins of another service. The channel ends after [`ServicePins::End`].
     Service(mpsc::Receiver<ServicePins>),
     /// Pins in memory.
@@ -144,6 +144,7 @@ pub(super) fn start_reader(
     let source = match input.source {
         None => OpenSource::Arguments,
         Some(PinSource::File { path, columns }) => OpenSource::File(open(&path)?, columns),
+        Some(PinSource::Reader(reader)) => OpenSource::File(reader, None),
         Some(PinSource::Service(pages)) => OpenSource::Service(pages),
         Some(PinSource::Entries(pins)) => OpenSource::Entries(pins),
         Some(PinSource::Names(names)) => OpenSource::Names(names),

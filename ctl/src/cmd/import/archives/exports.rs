@@ -491,7 +491,7 @@ impl CommandContext {
         self.prepare_records(&mut records)?;
         let start = whole_restore(&export.backup.dir, &export.backup.records);
         let unfinished = self
-            .begin_restore(start, &part.selection, job.mode.dry_run)
+            .begin_restore(start, (&part.selection, None), job.mode.dry_run)
             .await?;
         self.restore_tenants(&records, restore_options(job)).await?;
         let denylist = self.client.denylist().await;
