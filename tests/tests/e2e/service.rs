@@ -348,7 +348,7 @@ fn unconfirmed_init_changes_nothing() {
     let (code, out, err) = service(&peer, &["init"]);
     assert_eq!(code, Some(1), "{out}{err}");
     assert!(
-        out.contains("cluster secret") && err.contains("--force"),
+        out.contains("cluster secret") && err.contains("--yes"),
         "{out}{err}"
     );
     assert_eq!(fs::read(temp.path().join("service.json")).unwrap(), before);

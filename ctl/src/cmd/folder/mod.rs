@@ -76,7 +76,7 @@ pub(crate) struct RetentionFlags {
     /// Keep this many of the newest versions, or "all", which also ends --keep-within [default: as before, at first all]
     #[arg(long, value_name = "N")]
     keep: Option<String>,
-    /// Keep each version for this time after its replacement, such as 30d; adds to --keep [default: as before]
+    /// Keep each version for this time after its replacement, such as 30d, and longer only if --keep has a number that counts it [default: as before]
     #[arg(long, value_name = "DURATION")]
     keep_within: Option<String>,
 }

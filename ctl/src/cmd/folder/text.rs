@@ -16,7 +16,7 @@ use crate::{
     cmd::site::marked_target,
     output::{
         Text, format_time,
-        table::{Align, CID, Column, NAME, Table, printable},
+        table::{Align, CID, Column, Table, printable},
         units::counted,
     },
 };
@@ -121,14 +121,19 @@ impl Text for FolderTable {
     }
 
     fn table(&self, width: usize) -> Option<String> {
-        const COLUMNS: &[Column] = &[
-            NAME,
-            ("TENANT", Align::Left, &[(1, 0)]),
+        let has_tenants = self.0.iter().any(|folder| folder.tenant.is_some());
+        let columns: &[Column] = &[
+            ("NAME", Align::Left, &[(4, 4)]),
+            (
+                "TENANT",
+                Align::Left,
+                if has_tenants { &[] } else { &[(1, 0)] },
+            ),
             ("NEWEST", Align::Left, &[]),
             ("SAVED", Align::Left, &[]),
             ("SIZE", Align::Left, &[]),
-            ("VERSIONS", Align::Left, &[]),
-            ("KEEPS", Align::Left, &[(3, 16), (4, 0)]),
+            ("VERSIONS", Align::Left, &[(3, 0)]),
+            ("KEEPS", Align::Left, &[(2, 0)]),
         ];
         let rows = self.0.iter().map(|folder| {
             vec![
@@ -141,7 +146,7 @@ impl Text for FolderTable {
                 describe_retention(folder.retention),
             ]
         });
-        Some(Table::of(COLUMNS, width, rows))
+        Some(Table::of(columns, width, rows))
     }
 }
 
