@@ -5,7 +5,7 @@ mod earlier;
 mod former;
 mod links;
 mod records;
-mod tally;
+mod stream_hash;
 mod unfinished;
 
 use std::{
@@ -35,7 +35,7 @@ use self::{
     former::{FormerFiles, Lists},
     links::{is_stream, open_stream, target},
     records::Fit,
-    tally::Tally,
+    stream_hash::StreamHash,
     unfinished::Unfinished,
 };
 pub(super) use self::{
@@ -483,18 +483,23 @@ impl CommandContext {
         // Any text can pass for a list, so only one with records counts as a backup.
         let mut unfinished = Unfinished::default();
         let mut fit = Fit::Unchecked;
+        let has_own_records = (&args.sites, &args.names, &args.deny) == (&None, &None, &None);
         if let Some((start, own)) = origin {
             fit = own;
             let other_pins = (fit != Fit::Matching).then_some(&*args.file);
+            let selection = match fit.selection() {
+                "" if !has_own_records => "with records of other files",
+                selection => selection,
+            };
             unfinished = self
-                .begin_restore(start, (fit.selection(), other_pins), args.dry_run)
+                .begin_restore(start, (selection, other_pins), args.dry_run)
                 .await?;
         }
         let mut exit = self.send_list(&args, records, former, &mut fit).await;
         if fit == Fit::CutOff && exit.as_ref().is_ok_and(|it| *it != ExitReason::Cancelled) {
             exit = Err(lacks_pins(&args.file));
         }
-        if fit == Fit::Matching {
+        if fit == Fit::Matching && has_own_records {
             unfinished.set_whole();
         }
         unfinished
@@ -526,20 +531,24 @@ impl CommandContext {
                 restore: true,
             },
         };
-        let tally = Tally::default();
-        let input = PinSource::Reader(Box::new(tally.reader(open(&args.file)?)));
-        let exit = self.change_pins(job, input.into()).await?;
+        let hash = StreamHash::default();
+        let input = PinSource::Reader(Box::new(hash.reader(open(&args.file)?)));
+        let (exit, pins) = self.change_and_count_pins(job, input.into()).await?;
         if exit == ExitReason::Cancelled {
             return Ok(exit);
         }
         if let Some(records) = records.as_ref().filter(|_| !args.file.is_file()) {
-            *fit = records::fit_of_pipe(&tally, &records.summary);
+            *fit = records::fit_of_pipe(pins, &hash.sha256(), &records.summary);
+            // Rules would refuse the missing pins in a repetition, and catalogs would lack them.
+            if *fit == Fit::CutOff {
+                return Ok(exit);
+            }
         }
         self.note_expired(&args.file);
         // Earlier rules would reject the pins that the cluster had in spite of them.
         let mut restored = Ok(());
         if let Some(records) = &mut records {
-            if (exit != ExitReason::Success || *fit == Fit::CutOff)
+            if exit != ExitReason::Success
                 && let Some((problem, next)) = hold_back_catalogs(records)
             {
                 eprintln!("warning: {problem}\nnext: {next}");

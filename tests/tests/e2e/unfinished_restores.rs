@@ -102,17 +102,22 @@ fn whole_pipe_ends_the_warning_of_a_cut_one() {
         run(peer, 0, &format!("backup {path}/list"));
         let list = fs::read_to_string(dir.path().join("list")).unwrap();
         let (first, records) = (list.lines().next().unwrap(), format!("{path}/list.records"));
+        let (array, sites) = (format!("[{first}]"), format!("{path}/list.sites"));
+        fs::write(&sites, "{}").unwrap();
         for owner in [&[][..], &["--tenant", "alice"]] {
-            // An edited list is accepted, but is not the rest of the backup.
-            for (input, code, is_unfinished) in [
-                (first, 1, true),
-                (list.trim_end(), 0, true),
-                (&list, 0, false),
+            // Edited pins and records are accepted, but are not the rest of the backup.
+            for (input, flags, code, is_unfinished) in [
+                (first, &[][..], 1, true),
+                (&array, &[], 1, true),
+                (list.trim_end(), &[], 0, true),
+                (&list, &["--sites", &sites], 0, true),
+                (&list, &[], 0, false),
             ] {
-                let mut restore = start(peer, &[owner, &["-", "--records", &records]].concat());
+                let args = [owner, flags, &["-", "--records", &records]].concat();
+                let mut restore = start(peer, &args);
                 write!(restore.stdin.take().unwrap(), "{input}").unwrap();
                 let result = (restore.wait().unwrap().code(), warns(peer));
-                assert_eq!(result, (Some(code), is_unfinished), "{owner:?} {input}");
+                assert_eq!(result, (Some(code), is_unfinished), "{args:?} {input}");
             }
         }
         run(peer, 0, "tenant set alice --max-size 2GB");

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
     fs::File,
-    io,
+    io::{self, Read},
     path::Path,
 };
 
@@ -30,10 +30,7 @@ use ipfs_cluster_protocol::{
 };
 use sha2::{Digest, Sha256};
 
-use super::{
-    BackupArgs, RestoreArgs, companion::Companion, former::Lists, is_stream, tally::Tally,
-    with_suffix,
-};
+use super::{BackupArgs, RestoreArgs, companion::Companion, former::Lists, is_stream, with_suffix};
 use crate::{
     cmd::{CommandContext, read_input},
     exit::CommandError,
@@ -106,22 +103,25 @@ pub(super) fn set_aside(args: &BackupArgs) -> Result<(), CommandError> {
 
 /// Returns the number of pins in a file and its hash.
 fn examine_pins(path: &Path) -> io::Result<(u64, String)> {
-    let tally = Tally::default();
-    io::copy(&mut tally.reader(File::open(path)?), &mut io::sink())?;
-    let pins = match tally.pins() {
-        Some(pins) => pins,
-        None => export::parse_reader(File::open(path)?).flatten().count() as u64,
-    };
-    Ok((pins, tally.sha256()))
+    let (mut file, mut hasher, mut lines) = (File::open(path)?, Sha256::new(), 0);
+    let mut buffer = vec![0; 64 * 1024];
+    let mut is_array = None;
+    while let read @ 1.. = file.read(&mut buffer)? {
+        is_array.get_or_insert_with(|| export::is_array(&decode_file(&buffer[..read])));
+        hasher.update(&buffer[..read]);
+        lines += buffer[..read].iter().filter(|byte| **byte == b'\n').count() as u64;
+    }
+    if is_array == Some(true) {
+        lines = export::parse_reader(File::open(path)?).flatten().count() as u64;
+    }
+    Ok((lines, hex::encode(hasher.finalize())))
 }
 
 /// Compares a piped list with the summary of its records after its end, and warns of a difference.
-pub(super) fn fit_of_pipe(tally: &Tally, summary: &BackupSummary) -> Fit {
-    if tally.sha256() == summary.pins_sha256 {
+pub(super) fn fit_of_pipe(pins: u64, sha256: &str, summary: &BackupSummary) -> Fit {
+    if sha256 == summary.pins_sha256 {
         return Fit::Matching;
     }
-    // The reader refuses an array that is cut off.
-    let pins = tally.pins().unwrap_or(summary.pins);
     warn_of_other_pins("the input", "its file of records", pins, summary);
     match pins < summary.pins {
         true => Fit::CutOff,

@@ -109,12 +109,21 @@ impl CommandContext {
         job: BulkJob,
         input: BulkInput,
     ) -> Result<ExitReason, CommandError> {
+        Ok(self.change_and_count_pins(job, input).await?.0)
+    }
+
+    /// Like [`Self::change_pins`], with the number of the pins in the input.
+    pub(super) async fn change_and_count_pins(
+        &self,
+        job: BulkJob,
+        input: BulkInput,
+    ) -> Result<(ExitReason, u64), CommandError> {
         // An unpin begins before it looks up its names.
         if job.mode.dry_run && job.action != BulkAction::Unpin {
             self.begin_dry_run().await;
         }
         let Some(report) = self.send_changes(&job, input).await? else {
-            return Ok(ExitReason::Cancelled);
+            return Ok((ExitReason::Cancelled, 0));
         };
         for kept in &report.sum.kept {
             if let Some(name) = &kept.unknown_name {
@@ -141,10 +150,11 @@ impl CommandContext {
             };
             eprintln!("next: follow the copies with `ipfs-cluster-ctl {command}`");
         }
-        Ok(match report.failures {
+        let exit = match report.failures {
             0 => ExitReason::Success,
             _ => ExitReason::ServerError,
-        })
+        };
+        Ok((exit, report.sum.lines + report.of_others))
     }
 
     /// Lets the peer apply all acknowledged writes, or notes that it has not.
@@ -330,6 +340,7 @@ impl CommandContext {
         (undo, names): (&Undo<'_>, &NameUndo),
         bar: &ProgressBar,
     ) -> Result<SentBatch, CommandError> {
+        let all = batch.lines.len();
         if let Some(tenant) = self
             .tenant
             .as_ref()
@@ -351,8 +362,9 @@ impl CommandContext {
             restore: job.mode.restore || batch.is_restore,
             ..job.mode
         };
-        let has_long_names = batch.is_restore;
+        let (has_long_names, of_others) = (batch.is_restore, all - batch.lines.len());
         let mut sent = self.encode_batch(batch).await?;
+        sent.of_others = of_others;
         let body = std::mem::take(&mut sent.body);
         if body.is_empty() {
             return Ok(sent);

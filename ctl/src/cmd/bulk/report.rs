@@ -32,6 +32,9 @@ pub(in crate::cmd) struct BulkReport {
     #[serde(rename = "dry_run", serialize_with = "serialize_dry_run")]
     #[serde(skip_serializing_if = "is_real")]
     mode: BulkMode,
+    /// Number of the lines that a restore for one tenant has left out.
+    #[serde(skip)]
+    pub(super) of_others: u64,
     /// Number of failed lines, which can exceed the listed ones.
     #[serde(skip)]
     pub(in crate::cmd) failures: u64,
@@ -123,6 +126,8 @@ pub(super) struct SentBatch {
     pub(super) lines: Vec<(u64, Option<Cid>)>,
     /// Lines that are invalid and not sent.
     pub(super) failed: Vec<FailedLine>,
+    /// Number of the lines of other tenants, which are not sent.
+    pub(super) of_others: usize,
     /// Number of the last line.
     pub(super) last_line: u64,
     /// Number of all pins, or 0 if it is unknown.
@@ -147,6 +152,7 @@ impl Progress {
                 sum: BulkResult::default(),
                 action: job.action,
                 mode: job.mode,
+                of_others: 0,
                 failures: 0,
                 kept: 0,
                 elapsed: Duration::ZERO,
@@ -172,6 +178,7 @@ impl Progress {
                 .iter()
                 .for_each(|pin| print_replaced(pin, self.report.mode.dry_run))
         });
+        self.report.of_others += count(batch.of_others);
         let sum = &mut self.report.sum;
         sum.lines += result.lines + count(batch.failed.len());
         sum.applied += result.applied;
@@ -310,6 +317,7 @@ mod tests {
                 if_absent: true,
                 ..BulkMode::default()
             },
+            of_others: 0,
             failures: 1,
             kept: 0,
             elapsed: Duration::from_millis(29_400),
