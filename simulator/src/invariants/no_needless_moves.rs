@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ipfs_cluster_protocol::{
-    id::{Cid, PeerId, PinSeq, Rev},
+    id::{Cid, LogIndex, PeerId, PinSeq, Rev},
     pin::Pin,
     state::Member,
     time::Timestamp,
@@ -28,8 +28,9 @@ const CLAIM_DELAY_MAX_US: Micros = 40_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct NoNeedlessMoves {
-    /// Newest observed revision, and time of its last snapshot.
+    /// Newest observed revision, its log index, and the time of its last snapshot.
     rev: Rev,
+    index: LogIndex,
     at: Micros,
     was_balancing: bool,
     /// Whether a requested balance may still start and end between two snapshots.
@@ -54,13 +55,21 @@ impl NoNeedlessMoves {
             return Ok(());
         }
         self.rev = rev;
+        let last_index = std::mem::replace(&mut self.index, view.state_header.index);
+        let went_down = |peer: &PeerId| {
+            let mut marked = view.marked_down.iter();
+            marked.any(|(index, down)| down == peer && *index > last_index)
+        };
         let members = view.members.iter().map(|m| (m.peer.clone(), m.clone()));
         let members: BTreeMap<PeerId, Member> = members.collect();
         let now = Timestamp(interpose::wall_clock_ms(view.at) + CORDON_SLACK_MS);
         let stays = |peer: &PeerId| {
+            let keeps_pins = |member: &Member| {
+                let was_down = member.down_since.is_some() || went_down(peer);
+                !member.is_draining() && (!was_down || member.is_awaited(now))
+            };
             let mut known = [self.members.get(peer), members.get(peer)].into_iter();
-            !self.broken_stores.contains(peer)
-                && known.all(|member| member.is_some_and(|member| keeps_pins(member, now)))
+            !self.broken_stores.contains(peer) && known.all(|member| member.is_some_and(keeps_pins))
         };
         let is_balancing = view.state_header.balance_since.is_some();
         self.expects_balance &= self.was_balancing || !is_balancing;
@@ -98,10 +107,6 @@ impl NoNeedlessMoves {
         self.pins = view.pins.iter().map(|p| (p.seq, p.clone())).collect();
         Ok(())
     }
-}
-
-fn keeps_pins(member: &Member, now: Timestamp) -> bool {
-    !member.is_draining() && (member.down_since.is_none() || member.is_awaited(now))
 }
 
 impl Invariant for NoNeedlessMoves {
@@ -174,6 +179,25 @@ mod tests {
             Ok(())
         );
         assert!(invariant.check(&view(3, 3)).is_err());
+    }
+
+    #[test]
+    fn outage_between_two_snapshots_explains_moves_once() {
+        let view = |rev, holder| {
+            let mut pin = pin(1, rev, (1, 1));
+            pin.allocations = vec![peer(holder)];
+            state(1, rev, |view| {
+                view.state_header.index = LogIndex(rev);
+                view.members = members(3);
+                view.pins = vec![pin];
+                let marked = [(LogIndex(2), peer(1)), (LogIndex(2), peer(2))];
+                view.marked_down.extend(marked.into_iter().filter(|_| rev > 1));
+            })
+        };
+        let mut invariant = NoNeedlessMoves::default();
+        assert_eq!(invariant.check(&view(1, 1)), Ok(()));
+        assert_eq!(invariant.check(&view(4, 2)), Ok(()));
+        assert!(invariant.check(&view(5, 3)).is_err());
     }
 
     #[test]
