@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     error::{PeerIdError, parse_peer},
     overview::{ReplicaClass, ReplicaClassError},
+    pin::Pin,
     pinning_service::NameMatch,
     query::{Query, QueryError},
     status::GlobalPinInfo,
@@ -185,6 +186,30 @@ pub struct PinDetails {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[doc(hidden)]
     pub version: Option<u64>,
+}
+
+/// Pin with its size.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[doc(hidden)]
+#[non_exhaustive]
+pub struct SizedPin {
+    /// Options and holders.
+    #[serde(flatten)]
+    pub pin: Pin,
+    /// Total size of the blocks in bytes, or 0 if unknown. Only present if the client requests details.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<u64>,
+}
+
+impl SizedPin {
+    /// Converts a stored pin.
+    #[must_use]
+    pub fn new(pin: &ipfs_cluster_core::pin::Pin, details: bool) -> Self {
+        Self {
+            pin: Pin::from(pin),
+            size: details.then_some(pin.spec.size),
+        }
+    }
 }
 
 /// Tenant that keeps a pin.

@@ -6,13 +6,14 @@ use futures::{StreamExt, TryStreamExt, stream};
 use http::{HeaderName, HeaderValue, StatusCode};
 use ipfs_cluster_control::cluster::{
     ClusterError,
-    selection::{ListPage, PinList},
+    selection::{ListPage, ListPosition, PinList},
 };
 use ipfs_cluster_protocol::{
     api::{
         claim::ClaimInfo,
-        pin::Pin,
-        selection::{CURSOR_HEADER, PAGE_LIMIT_MAX, PageRequest, PinConditions, SelectionError},
+        selection::{
+            CURSOR_HEADER, PAGE_LIMIT_MAX, PageRequest, PinConditions, SelectionError, SizedPin,
+        },
         status::{PinTypeFilter, StatusFilter},
     },
     state::query::PinOrder,
@@ -30,6 +31,7 @@ struct ListRequest {
     list: Arc<PinList>,
     /// Requested page, or `None` for all pins.
     page: Option<PageRequest>,
+    details: bool,
 }
 
 impl ListRequest {
@@ -69,9 +71,31 @@ impl ListRequest {
             local: request.is_local(),
             order,
         };
-        let list = Arc::new(list);
-        Ok(Self { list, page })
+        let (list, details) = (Arc::new(list), wants_details(request)?);
+        Ok(Self {
+            list,
+            page,
+            details,
+        })
     }
+}
+
+/// Returns the position at which a page starts.
+fn start(
+    request: &ApiRequest,
+    list: &PinList,
+    page: &PageRequest,
+) -> Result<ListPosition, ApiError> {
+    let position = match request.query.get("order") {
+        "newest" | "oldest" => list.position_by_age(page.position.as_deref()),
+        _ => list.position(page.position.as_deref()),
+    };
+    position.map_err(ApiError::bad_request)
+}
+
+pub(super) fn wants_details(request: &ApiRequest) -> Result<bool, ApiError> {
+    let details = request.query.bool("details", false);
+    details.map_err(ApiError::bad_request)
 }
 
 /// Lists the status of the selected pins.
@@ -79,9 +103,11 @@ pub(super) async fn statuses(
     request: &ApiRequest,
     filter: StatusFilter,
 ) -> Result<Response, ApiError> {
-    let details = request.query.bool("details", false);
-    let details = details.map_err(ApiError::bad_request)?;
-    let ListRequest { list, page } = ListRequest::new(request, PinTypeFilter::ALL, filter)?;
+    let ListRequest {
+        list,
+        page,
+        details,
+    } = ListRequest::new(request, PinTypeFilter::ALL, filter)?;
     let cluster = &request.cluster;
     let Some(page) = page else {
         let pins = cluster.selected_statuses(list, details);
@@ -93,8 +119,7 @@ pub(super) async fn statuses(
             cluster.status_page_by_cid((&list, prefix), details, page.position.clone(), page.limit);
         return Ok(page_response(found.await?, &page).await);
     }
-    let from = list.position(page.position.as_deref());
-    let from = from.map_err(ApiError::bad_request)?;
+    let from = start(request, &list, &page)?;
     let found = cluster.status_list_page(&list, details, from, page.limit);
     Ok(page_response(found.await?, &page).await)
 }
@@ -107,18 +132,20 @@ pub(super) async fn allocations(
     if !request.query.get("cid-prefix").is_empty() {
         return Err(ApiError::bad_request("only /pins supports cid-prefix"));
     }
-    let ListRequest { list, page } = ListRequest::new(request, types, StatusFilter::ALL)?;
-    let cluster = &request.cluster;
+    let ListRequest {
+        list,
+        page,
+        details,
+    } = ListRequest::new(request, types, StatusFilter::ALL)?;
+    let (cluster, show) = (&request.cluster, move |pin| SizedPin::new(&pin, details));
     let Some(page) = page else {
-        let pins = cluster.selected_allocations(list);
-        let pins = pins.map(|pin| pin.map(|pin| Pin::from(&pin)));
+        let pins = cluster.selected_allocations(list).map_ok(show);
         return Ok(with_cursor(response::json_lines(pins.boxed()).await, ""));
     };
-    let from = list.position(page.position.as_deref());
-    let from = from.map_err(ApiError::bad_request)?;
+    let from = start(request, &list, &page)?;
     let found = cluster.allocations_page(&list, from, page.limit).await?;
     let found = ListPage {
-        items: found.items.iter().map(Pin::from).collect::<Vec<_>>(),
+        items: Vec::from_iter(found.items.into_iter().map(show)),
         next: found.next,
     };
     Ok(page_response(found, &page).await)

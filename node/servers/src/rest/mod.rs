@@ -52,7 +52,7 @@ use ipfs_cluster_protocol::{
         overview::{ClusterHealth, Overview, OverviewPeer, OverviewSample, PeerHealth},
         peers::{AddPeerRequest, Bandwidth, ConnectGraph, ExtraPin, PeerInfo, RepoGc, Version},
         pin::Pin,
-        selection::ListedPin,
+        selection::{ListedPin, SizedPin},
         site::{PreviewInfo, SetSiteRequest, SiteInfo, VersionInfo},
         status::GlobalPinInfo,
         tenant::{TenantInfo, TenantSettings},
@@ -74,7 +74,7 @@ use self::parameters::{
     ALLOCATIONS, BULK, CATALOG, CONTENT, COPIES, CORDON, DENY, DEPLOY, DETAILS, DIFF, DRAIN,
     EDITED_NAME, EVENTS, FOLDER, KEEP_RULES, LINK, LIST, LOCAL, NAMES, ONLY_NAME, ORDER, PAGE,
     PAUSE, PIN, PREVIEW, READ, READY, RESTORES, RESUME, RETENTION, ROLLBACK, SELECTION,
-    SITE_REMOVAL, SITE_VERSION, STATUS, TENANT_REMOVAL, TENANT_UPLOADS, TRASH, TRASH_CHANGE,
+    SITE_REMOVAL, SITE_VERSION, SIZE, STATUS, TENANT_REMOVAL, TENANT_UPLOADS, TRASH, TRASH_CHANGE,
     TRASH_LIST, UNPINNED_NAME, UPLOAD, VERIFY, VERSIONS,
 };
 use super::{
@@ -295,11 +295,11 @@ pub(crate) const ROUTES: &[Route] = routes! { |r|
         "add", "Upload content and pin it",
         parameters(&[PIN, UPLOAD, DEPLOY, FOLDER, RETENTION]), upload::<AddedOutput>(), errors(&[400, 500, 503]);
     GET "/allocations" Read, like_go, tenants => pins::list_allocations(r).await;
-        "allocations", "List all pins", parameters(&[ALLOCATIONS, SELECTION, READ]),
-        lines::<Pin>(), position(), errors(&[400, 409, 500, 503]);
+        "allocations", "List all pins", parameters(&[ALLOCATIONS, SIZE, SELECTION, READ]),
+        lines::<SizedPin>(), position(), errors(&[400, 409, 500, 503]);
     GET "/allocations/{hash}" Read, like_go, tenants, sites => pins::allocation(r).await;
         "allocation", "Return a pin",
-        parameters(&[NAMES, READ]), json::<Pin>(), position(), errors(&[400, 404, 409, 500, 503]);
+        parameters(&[NAMES, SIZE, READ]), json::<SizedPin>(), position(), errors(&[400, 404, 409, 500, 503]);
     GET "/pins" Read, like_go, tenants => pins::list(r).await;
         "statusAll", "Return the status of all pins on all peers",
         parameters(&[STATUS, DETAILS, SELECTION, ORDER, LOCAL, READ]),

@@ -93,6 +93,9 @@ parameters! {
         "details", Boolean, "`true`: add the class and the size of each pin, and omit the peers \
             that do not hold it.";
     }
+    SIZE {
+        "details", Boolean, "`true`: add the size.";
+    }
     CORDON {
         "for", Text, "Duration, at most 24h. Until its end, the pins of the peer stay even if the \
             peer is down. Default: no end, and the repair starts as usual.";
@@ -191,7 +194,7 @@ parameters! {
     /// Order of a page of pins.
     ORDER {
         "order", Choice(&["newest", "oldest", "name"]), "Order of the pages. Requires limit. \
-            `name` omits pins without a name, and has no effect for tenants. Default: newest.";
+            `name` omits pins without a name, and has no effect for tenants. Default: newest, or name with name-prefix.";
         "cid-prefix", Text, "First characters of the CIDs. Requires limit. The list has the order of the CIDs.";
     }
 

@@ -12,7 +12,7 @@ use ipfs_cluster_protocol::{
         copies::{CopiesGoal, WAIT_MAX},
         edit::{PinChanges, UnpinnedPin},
         pin::{Pin, PinOptions},
-        selection::is_selection,
+        selection::{SizedPin, is_selection},
         status::{PinTypeFilter, StatusFilter},
         time::parse_go_duration,
     },
@@ -269,9 +269,10 @@ pub(super) async fn allocation(request: ApiRequest) -> Result<Response, ApiError
     let cid = request.cid().await?;
     let position = request.wait_for_consistency().await?;
     let pin = request.cluster.allocation(cid).await?;
-    let (mut shown, has_names) = (Pin::from(&pin), request.query.bool("names", false));
+    let mut shown = SizedPin::new(&pin, lists::wants_details(&request)?);
+    let has_names = request.query.bool("names", false);
     if has_names.map_err(ApiError::bad_request)? {
-        shown.metadata = Some(pin.spec.metadata);
+        shown.pin.metadata = Some(pin.spec.metadata);
     }
     Ok(with_position(ok(&shown)?, position))
 }

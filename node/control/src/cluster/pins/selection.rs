@@ -56,7 +56,7 @@ pub struct PinList {
     pub statuses: StatusFilter,
     /// Whether only the status on this peer counts.
     pub local: bool,
-    /// Order of the list. A list with a name prefix has the order of the names.
+    /// Order of the list. By default, a list with a name prefix has the order of the names.
     pub order: PinOrder,
 }
 
@@ -104,6 +104,12 @@ impl PinList {
         if self.is_in_name_order() {
             return Ok(ListPosition::Name(cursor.map(<[u8]>::to_vec)));
         }
+        self.position_by_age(cursor)
+    }
+
+    /// Like [`Self::position`], for a list in the order of the age although it has a name prefix.
+    #[doc(hidden)]
+    pub fn position_by_age(&self, cursor: Option<&[u8]>) -> Result<ListPosition, SelectionError> {
         let seq = match cursor {
             None => self.order.first_position(),
             Some(bytes) => {
@@ -520,6 +526,7 @@ impl Cluster {
         let Some(mut search) = self.search((list, cid_prefix), status_view).await? else {
             return Ok(ListPage { items, next: None });
         };
+        let is_by_age = matches!(from, ListPosition::Pin(_));
         let mut next = Some(from);
         let mut positions = Vec::new();
         let mut examined = 0;
@@ -535,6 +542,7 @@ impl Cluster {
             search = returned;
             for pin in found.pins {
                 let after = match cid_prefix {
+                    "" if is_by_age => list.order.position_after(pin.seq).map(ListPosition::Pin),
                     "" => list.position_after(&pin),
                     _ => Some(ListPosition::Name(Some(
                         [pin.spec.cid.to_bytes(), vec![0]].concat(),
