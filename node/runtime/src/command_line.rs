@@ -10,6 +10,10 @@ use clap::{Arg, Command};
 
 use ipfs_cluster_protocol::api::peers::API_VERSION;
 
+/// Width of the narrowest terminal on which the examples and the lists of commands keep their lines.
+#[doc(hidden)]
+pub const HELP_WIDTH_MIN: usize = 80;
+
 /// Version of this build, with the commit if `IPFS_CLUSTER_COMMIT` was set during the build.
 pub static RELEASE: LazyLock<String> = LazyLock::new(|| {
     let version = env!("CARGO_PKG_VERSION");
@@ -55,6 +59,34 @@ pub fn grouped_help(root: &Command, groups: &[(&str, &str)]) -> String {
     format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\nCommands:{list}\nOptions:\n{{options}}{{after-help}}"
     )
+}
+
+/// Returns the examples of a help, from lines without the name of the program. Two spaces start a description, which
+/// becomes a comment of the shell.
+#[doc(hidden)]
+#[must_use]
+pub fn examples(program: &str, lines: &str) -> String {
+    let lines = Vec::from_iter(lines.lines().map(|line| {
+        let (command, about) = line.split_once("  ").unwrap_or((line, ""));
+        (format!("  {program} {command}"), about.trim_start())
+    }));
+    let described = lines.iter().filter(|(_, about)| !about.is_empty());
+    let column = described
+        .map(|(command, _)| command.len())
+        .max()
+        .unwrap_or(0);
+    let beside = Vec::from_iter(lines.iter().map(|(command, about)| match *about {
+        "" => command.clone(),
+        about => format!("{command:column$}  # {about}"),
+    }));
+    if column == 0 || beside.iter().all(|line| line.len() <= HELP_WIDTH_MIN) {
+        return format!("Examples:\n{}", beside.join("\n"));
+    }
+    let above = lines.iter().map(|(command, about)| match *about {
+        "" => command.clone(),
+        about => format!("  # {about}\n{command}"),
+    });
+    format!("Examples:\n{}", Vec::from_iter(above).join("\n\n"))
 }
 
 /// Converts the flags of a command line. The first argument is the name of the program. The caller
@@ -166,6 +198,19 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn long_descriptions_move_above_their_examples() {
+        assert_eq!(
+            examples("x", "ls   List\nrm a  Remove\nadd file"),
+            "Examples:\n  x ls    # List\n  x rm a  # Remove\n  x add file"
+        );
+        let long = "y".repeat(72);
+        assert_eq!(
+            examples("x", &format!("ls  {long}\nrm a")),
+            format!("Examples:\n  # {long}\n  x ls\n\n  x rm a")
+        );
+    }
 
     fn command() -> Command {
         let switch = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);

@@ -8,8 +8,9 @@ use ipfs_cluster_protocol::{
     api::time::{format_go_duration, parse_go_duration},
     units::{format_count, format_size, format_span},
 };
+use serde_json::json;
 
-use super::SeedArgs;
+use super::{Format, SeedArgs};
 use crate::{
     impact::{
         Assumptions, Event, ExportedCluster, Impact, PeerMetrics, RepairSettings, Sizes, read_sizes,
@@ -131,6 +132,7 @@ pub(super) fn execute(
     args: &ImpactArgs,
     path: &PathBuf,
     seeded: &SeedArgs,
+    format: Format,
 ) -> anyhow::Result<ExitCode> {
     let assumed = args.assumptions()?;
     let cluster = read(path, |file| ExportedCluster::read(file, assumed));
@@ -140,16 +142,21 @@ pub(super) fn execute(
     if seeded.what.scenario.is_some() {
         let scenario = seeded.load_for_export(cluster.peers.len())?;
         let settings = args.settings(&scenario.peer_config, &scenario.network);
+        let events = cluster.events(&scenario);
+        let start_ms = events.first().map_or(0, |event| event.at_ms);
+        if format.json {
+            let impact = cluster.impact(&events, &settings)?;
+            print_json("scenario", &cluster, &impact, (start_ms, None));
+            return Ok(ExitCode::SUCCESS);
+        }
         println!("{}\n", scenario.about);
         print_cluster(&cluster, args, &settings);
-        let events = cluster.events(&scenario);
         println!("\n  second  event");
         for Event { at_ms, text, .. } in &events {
             println!("{:>5}.{:03}  {text}", at_ms / 1000, at_ms % 1000);
         }
         let table = Table::new(["scenario"].into_iter());
         let impact = cluster.impact(&events, &settings)?;
-        let start_ms = events.first().map_or(0, |event| event.at_ms);
         table.print_row("scenario", &cluster, &impact, (start_ms, None));
         print_details("scenario", &impact);
         return Ok(ExitCode::SUCCESS);
@@ -162,6 +169,18 @@ pub(super) fn execute(
     }
     if args.lose.is_empty() {
         losses = cluster.single_losses();
+    }
+    if format.json {
+        for loss in &losses {
+            let impact = cluster.impact(&[loss.event(&cluster)], &settings)?;
+            print_json(
+                &loss.name,
+                &cluster,
+                &impact,
+                (0, loss.free_bytes(&cluster)),
+            );
+        }
+        return Ok(ExitCode::SUCCESS);
     }
     print_cluster(&cluster, args, &settings);
     let table = Table::new(losses.iter().map(|loss| loss.name.as_str()));
@@ -180,6 +199,35 @@ pub(super) fn execute(
         print_details(&loss.name, impact);
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Like [`Table::print_row`], with the details.
+fn print_json(
+    name: &str,
+    cluster: &ExportedCluster,
+    impact: &Impact,
+    (start_ms, free_bytes): (u64, Option<u64>),
+) {
+    let examples = impact.examples.iter();
+    let examples = examples.map(|(cid, name)| json!({"cid": cid.to_string(), "name": name}));
+    let json = json!({
+        "name": name,
+        "pins": cluster.pins,
+        "pins_of_assumed_size": cluster.pins.saturating_sub(cluster.known_sizes),
+        "copies_checked": false,
+        "keeps_quorum": impact.keeps_quorum,
+        "below_minimum": impact.below_minimum,
+        "without_copy": impact.without_copy,
+        "examples_without_copy": Vec::from_iter(examples),
+        "copied_pins": impact.copied_pins,
+        "copied_bytes": impact.copied_bytes,
+        "copied_after_ms": impact.copied_after_ms.saturating_sub(start_ms),
+        "free_bytes": free_bytes,
+        "lost": impact.lost,
+        "unrepaired": impact.unrepaired,
+        "reason": impact.reason,
+    });
+    println!("{json}");
 }
 
 fn print_cluster(cluster: &ExportedCluster, args: &ImpactArgs, settings: &RepairSettings) {

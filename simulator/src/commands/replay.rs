@@ -8,10 +8,11 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
+use serde_json::json;
 
-use super::run::RunArgs;
+use super::{Format, run::RunArgs};
 
-pub(super) fn execute(args: &RunArgs) -> anyhow::Result<ExitCode> {
+pub(super) fn execute(args: &RunArgs, format: Format) -> anyhow::Result<ExitCode> {
     // Deleted when dropped.
     let temp_dir = tempfile::tempdir().context("failed to create directory for traces")?;
     let base = args.outputs.trace.clone();
@@ -19,26 +20,27 @@ pub(super) fn execute(args: &RunArgs) -> anyhow::Result<ExitCode> {
     let (one, two) = (numbered(&base, 1), numbered(&base, 2));
     let first = run(args, &one)?;
     let second = run(args, &two)?;
-    print!("{first}");
+    format.text(first.trim_end());
     // Exported pins have no trace.
     let difference = match args.impact.state {
         Some(_) => None,
         None => first_difference(&one, &two)?,
     };
-    match difference {
-        None if first == second => {
-            println!("both runs are equal");
-            Ok(ExitCode::SUCCESS)
-        }
-        None => {
-            println!("the traces are equal, but not the output:\n{second}");
-            Ok(ExitCode::FAILURE)
-        }
-        Some((line, a, b)) => {
-            println!("the traces differ from event {line}:\n  first  {a}\n  second {b}");
-            Ok(ExitCode::FAILURE)
-        }
-    }
+    let difference = match difference {
+        None if first == second => None,
+        None => Some(format!(
+            "the traces are equal, but not the output:\n{second}"
+        )),
+        Some((line, a, b)) => Some(format!(
+            "the traces differ from event {line}:\n  first  {a}\n  second {b}"
+        )),
+    };
+    let json = json!({"equal": difference.is_none(), "difference": difference});
+    format.result(
+        difference.as_deref().unwrap_or("both runs are equal"),
+        &json,
+    );
+    Ok(ExitCode::from(u8::from(difference.is_some())))
 }
 
 fn numbered(base: &Path, n: u32) -> PathBuf {

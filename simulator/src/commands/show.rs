@@ -3,7 +3,9 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use serde_json::json;
 
+use super::Format;
 use crate::scenario::Scenario;
 
 /// Selects the scenario to print.
@@ -20,7 +22,7 @@ pub(super) struct ShowArgs {
     bugs: bool,
 }
 
-pub(super) fn execute(args: &ShowArgs) -> anyhow::Result<ExitCode> {
+pub(super) fn execute(args: &ShowArgs, format: Format) -> anyhow::Result<ExitCode> {
     if let Some(name) = &args.scenario {
         let mut scenario = Scenario::load(name)?;
         if let Some(seed) = args.seed {
@@ -28,7 +30,8 @@ pub(super) fn execute(args: &ShowArgs) -> anyhow::Result<ExitCode> {
             scenario.randomize();
             scenario.add_random_faults();
         }
-        print!("{}", scenario.to_toml()?);
+        let text = scenario.to_toml()?;
+        format.result(text.trim_end(), &serde_json::to_value(&scenario)?);
         return Ok(ExitCode::SUCCESS);
     }
     if args.bugs {
@@ -36,13 +39,16 @@ pub(super) fn execute(args: &ShowArgs) -> anyhow::Result<ExitCode> {
             for found in Scenario::load(&name)?.finds {
                 let bug = toml::Value::try_from(found.bug)?;
                 let bug = bug.as_str().unwrap_or_default();
-                println!("{bug:<28} {} in {name}", found.by);
+                let json = json!({"name": bug, "property": found.by, "scenario": name});
+                format.result(format!("{bug:<28} {} in {name}", found.by), &json);
             }
         }
         return Ok(ExitCode::SUCCESS);
     }
     for name in Scenario::names()? {
-        println!("{name:<24} {}", Scenario::load(&name)?.about);
+        let about = Scenario::load(&name)?.about;
+        let json = json!({"name": name, "about": about});
+        format.result(format!("{name:<24} {about}"), &json);
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -191,7 +191,8 @@ mod tests {
                 view.members = members(3);
                 view.pins = vec![pin];
                 let marked = [(LogIndex(2), peer(1)), (LogIndex(2), peer(2))];
-                view.marked_down.extend(marked.into_iter().filter(|_| rev > 1));
+                view.marked_down
+                    .extend(marked.into_iter().filter(|_| rev > 1));
             })
         };
         let mut invariant = NoNeedlessMoves::default();

@@ -1,8 +1,9 @@
 //! Summarizes a run for an operator: how long requests failed, and whether anything was lost.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, fmt, time::Duration};
 
 use ipfs_cluster_protocol::api::time::format_go_duration;
+use serde::Serialize;
 
 use super::Run;
 use crate::{
@@ -25,9 +26,10 @@ pub(super) fn succeeded_at(request: &Request) -> Option<Micros> {
 }
 
 /// Time from a request to the next success of any request.
+#[derive(Debug, Serialize)]
 struct Outage {
-    from: Micros,
-    length: Micros,
+    from_ms: u64,
+    length_ms: u64,
     /// Whether clients have tried a majority of the peers. Otherwise they may have missed the peers that work.
     is_certain: bool,
 }
@@ -47,40 +49,104 @@ fn outages(requests: &[&Request], peers: usize) -> Vec<Outage> {
         };
         let tried = BTreeSet::from_iter(group.iter().filter(is_slow).map(|request| request.peer));
         (length >= OUTAGE_US_MIN && !tried.is_empty()).then_some(Outage {
-            from: first.from,
-            length,
+            from_ms: first.from / 1000,
+            length_ms: length / 1000,
             is_certain: tried.len() > peers / 2,
         })
     });
     found.collect()
 }
 
-fn availability(requests: &[&Request], peers: usize) -> String {
-    if requests.is_empty() {
-        return "none sent".to_owned();
+/// Requests of one kind, and the times in which they failed.
+#[derive(Debug, Serialize)]
+pub(crate) struct Availability {
+    requests: usize,
+    outages: Vec<Outage>,
+}
+
+fn availability(requests: &[&Request], peers: usize) -> Availability {
+    Availability {
+        requests: requests.len(),
+        outages: outages(requests, peers),
     }
-    let time = |micros: Micros| format_go_duration(Duration::from_millis(micros / 100_000 * 100));
-    let outages = outages(requests, peers);
-    let Some(longest) = outages.iter().max_by_key(|o| (o.is_certain, o.length)) else {
-        return "no outage found".to_owned();
-    };
-    let (length, second) = (time(longest.length), longest.from / 1_000_000);
-    let certain = outages.iter().filter(|outage| outage.is_certain);
-    let total = time(certain.clone().map(|outage| outage.length).sum());
-    match certain.count() {
-        0 => format!(
-            "no success for {length} from second {second}, but too few peers were asked to confirm an outage"
-        ),
-        1 => format!("unavailable for {total}, from second {second}"),
-        count => format!(
-            "unavailable {count} times for {total} in total, longest for {length} from second {second}"
-        ),
+}
+
+impl fmt::Display for Availability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.requests == 0 {
+            return f.write_str("none sent");
+        }
+        let time = |ms: u64| format_go_duration(Duration::from_millis(ms / 100 * 100));
+        let Some(longest) = self
+            .outages
+            .iter()
+            .max_by_key(|o| (o.is_certain, o.length_ms))
+        else {
+            return f.write_str("no outage found");
+        };
+        let (length, second) = (time(longest.length_ms), longest.from_ms / 1000);
+        let certain = self.outages.iter().filter(|outage| outage.is_certain);
+        let total = time(certain.clone().map(|outage| outage.length_ms).sum());
+        match certain.count() {
+            0 => write!(
+                f,
+                "no success for {length} from second {second}, but too few peers were asked to confirm an outage"
+            ),
+            1 => write!(f, "unavailable for {total}, from second {second}"),
+            count => write!(
+                f,
+                "unavailable {count} times for {total} in total, longest for {length} from second {second}"
+            ),
+        }
+    }
+}
+
+/// Acknowledged data that a run has lost.
+#[derive(Debug, Serialize)]
+#[serde(tag = "result", rename_all = "snake_case")]
+pub(crate) enum Lost {
+    Nothing,
+    /// Some writes were not checked.
+    NothingFound,
+    Files {
+        count: usize,
+    },
+    Unknown {
+        ended_at: &'static str,
+    },
+}
+
+/// Answers to the questions of an operator.
+#[derive(Debug)]
+pub(crate) struct Outcome {
+    pub(crate) writes: Availability,
+    pub(crate) reads: Availability,
+    pub(crate) lost: Lost,
+}
+
+impl fmt::Display for Outcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "writes: {}\nreads:  {}\nlost:   ",
+            self.writes, self.reads
+        )?;
+        match self.lost {
+            Lost::Nothing => f.write_str("nothing that was acknowledged"),
+            Lost::NothingFound => f.write_str("nothing found, but some writes were not checked"),
+            Lost::Files { count } => write!(
+                f,
+                "{count} of the uploaded files, because the faults hit their last copies"
+            ),
+            Lost::Unknown { ended_at } => {
+                write!(f, "unknown, because the checks ended at {ended_at}")
+            }
+        }
     }
 }
 
 impl Run {
-    /// Returns the lines for writes, reads and losses.
-    pub(super) fn outcome(&self, violation: Option<&Violation>) -> [String; 3] {
+    pub(super) fn outcome(&self, violation: Option<&Violation>) -> Outcome {
         let mut history = self.workload.history().lock().clone();
         let unsent = self.workload.unsent.iter();
         history.extend(
@@ -93,23 +159,18 @@ impl Run {
             history.iter().partition(|request| request.kind.writes());
         let excuses_files = self.data_lost_at > 0 && self.has_other_clients;
         let lost = match (violation, self.lost_uploads.len()) {
-            (Some(violation), _) => format!(
-                "unknown, because the checks ended at {}",
-                violation.property
-            ),
-            (None, 0) if self.has_unchecked_history || excuses_files => {
-                "nothing found, but some writes were not checked".to_owned()
-            }
-            (None, 0) => "nothing that was acknowledged".to_owned(),
-            (None, files) => {
-                format!("{files} of the uploaded files, because the faults hit their last copies")
-            }
+            (Some(violation), _) => Lost::Unknown {
+                ended_at: violation.property,
+            },
+            (None, 0) if self.has_unchecked_history || excuses_files => Lost::NothingFound,
+            (None, 0) => Lost::Nothing,
+            (None, count) => Lost::Files { count },
         };
-        [
-            format!("writes: {}", availability(&writes, self.active_peers.len())),
-            format!("reads:  {}", availability(&reads, self.active_peers.len())),
-            format!("lost:   {lost}"),
-        ]
+        Outcome {
+            writes: availability(&writes, self.active_peers.len()),
+            reads: availability(&reads, self.active_peers.len()),
+            lost,
+        }
     }
 }
 
@@ -130,7 +191,7 @@ mod tests {
                 response: to.map(|to| (to * 1000, Response::Acknowledged { index: None })),
             },
         ));
-        availability(&Vec::from_iter(&requests), 3)
+        availability(&Vec::from_iter(&requests), 3).to_string()
     }
 
     #[test]

@@ -89,6 +89,48 @@ pub(crate) fn run(dir: &Path, args: &[&str]) -> String {
     text
 }
 
+fn json_lines(dir: &Path, command: &str) -> Vec<serde_json::Value> {
+    let output = run(dir, &Vec::from_iter(command.split(' ').chain(["--json"])));
+    Vec::from_iter(
+        output
+            .lines()
+            .map(|line| serde_json::from_str(line).unwrap()),
+    )
+}
+
+#[test]
+#[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
+fn each_command_prints_json() {
+    let dir = tempfile::tempdir().unwrap();
+    let only = |command| {
+        let [line] = json_lines(dir.path(), command).try_into().unwrap();
+        line
+    };
+    let result = only("run lost-quorum");
+    assert!(result["violation"].is_null(), "{result}");
+    assert_eq!(result["lost"]["result"], "nothing");
+    let outages = result["writes"]["outages"].as_array().unwrap();
+    assert!(
+        outages
+            .iter()
+            .any(|it| it["length_ms"].as_u64() > Some(1000)),
+        "{result}"
+    );
+    assert_eq!(only("replay no-faults --for 1s")["equal"], true);
+    assert_eq!(only("explore no-faults --for 1s --seeds 0..1")["failed"], 0);
+    assert!(only("show random --seed 3")["faults"].is_array());
+    for (command, name) in [
+        ("show", "lost-quorum"),
+        ("show --bugs", "read-without-wait"),
+    ] {
+        assert!(
+            json_lines(dir.path(), command)
+                .iter()
+                .any(|it| it["name"] == name)
+        );
+    }
+}
+
 #[test]
 #[cfg_attr(not(simulations), ignore = "requires Linux x86-64 with glibc")]
 fn export_of_simulated_peers_shows_losses() {
@@ -105,6 +147,15 @@ fn export_of_simulated_peers_shows_losses() {
         let cells: Vec<&str> = row.split_whitespace().collect();
         let held = held.to_string();
         assert_eq!(cells[1..5], ["12", &held, "0", &held], "{output}");
+    }
+    let losses = json_lines(dir.path(), "run --state pins.json");
+    assert_eq!(losses.len(), peers.len());
+    for loss in &losses {
+        let held = exported.matches(loss["name"].as_str().unwrap()).count();
+        assert_eq!(
+            (&loss["below_minimum"], &loss["lost"]),
+            (&held.into(), &0.into())
+        );
     }
     let replayed = run(dir.path(), &["replay", "--state", "pins.json"]);
     assert_eq!(replayed, format!("{output}both runs are equal\n"));
