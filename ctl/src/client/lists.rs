@@ -1,11 +1,14 @@
 //! Lists of selected pins, page by page.
 
 use http::Method;
-use ipfs_cluster_protocol::api::{
-    pin::Pin,
-    query::Query,
-    selection::{CURSOR_HEADER, ListedPin},
-    status::GlobalPinInfo,
+use ipfs_cluster_protocol::{
+    api::{
+        pin::Pin,
+        query::{Query, escape},
+        selection::{CURSOR_HEADER, ListedPin, SizedPin},
+        status::GlobalPinInfo,
+    },
+    id::Cid,
 };
 use ipfs_cluster_runtime::http::empty_body;
 use serde::de::DeserializeOwned;
@@ -44,6 +47,33 @@ impl Client {
         let mut query = query.clone();
         query.set("details", true);
         self.select("/pins", &query).await
+    }
+
+    /// Like [`Self::select_pins`], with the sizes.
+    #[doc(hidden)]
+    pub async fn select_sized_pins(&self, query: &Query) -> Result<ListPage<SizedPin>, Error> {
+        let mut query = query.clone();
+        query.set("details", true);
+        self.select("/allocations", &query).await
+    }
+
+    /// Like [`Self::allocations`], with the sizes on request and if the peer lists them.
+    #[doc(hidden)]
+    pub async fn sized_pins(
+        &self,
+        filter: &str,
+        wants_sizes: bool,
+    ) -> Result<ItemStream<SizedPin>, Error> {
+        let details = if wants_sizes { "&details=true" } else { "" };
+        let path = format!("/allocations?filter={}{details}", escape(filter));
+        self.get_stream(Method::GET, &path).await
+    }
+
+    /// Like [`Self::allocation`], with the size if the peer shows it.
+    #[doc(hidden)]
+    pub async fn sized_pin(&self, cid: Cid) -> Result<SizedPin, Error> {
+        let path = format!("/allocations/{cid}?details=true");
+        self.get_object(Method::GET, &path).await
     }
 
     async fn select<T: DeserializeOwned>(

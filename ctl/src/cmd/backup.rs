@@ -1,5 +1,6 @@
 //! `backup` and `restore`: write the pins and records of a running cluster to files, and read them again.
 
+mod check;
 mod companion;
 mod earlier;
 mod former;
@@ -238,6 +239,10 @@ fn whole_backup(file: &Path) -> Option<PathBuf> {
 
 impl CommandContext {
     pub(super) async fn backup(&self, args: BackupArgs) -> Result<ExitReason, CommandError> {
+        let named = whole_backup(&args.file).unwrap_or_else(|| args.file.clone());
+        if args.export.check && named.is_file() {
+            return self.check_list_backup(&named);
+        }
         if args.content || args.export.check {
             return self.export(&args.file, &args.export).await;
         }

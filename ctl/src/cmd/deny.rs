@@ -25,7 +25,7 @@ use crate::{
     args::help,
     exit::{CommandError, ExitReason},
     output::{
-        Text, format_time,
+        Encoding, Text, format_time,
         table::{Align, Table, printable},
         units::counted,
     },
@@ -210,7 +210,15 @@ impl CommandContext {
                 warn_of_addresses(&rules);
                 return Ok(report_effect(&rules, &result));
             }
-            Some(DenyArgs::Ls) => self.print(self.client.denylist().await)?,
+            Some(DenyArgs::Ls) => {
+                let found = self.client.denylist().await?;
+                if self.encoding == Encoding::Lines {
+                    self.encoding.print_line(&found.rules)?;
+                    self.encoding.print_line(&found.lists)?;
+                } else {
+                    self.encoding.print(&found)?;
+                }
+            }
             Some(DenyArgs::Check { contents }) => {
                 let mut exit = ExitReason::Success;
                 for content in contents {

@@ -15,7 +15,7 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExtraPinsArgs {
     /// Select only these CIDs
-    #[arg(value_name = "CID")]
+    #[arg(value_name = "CID", value_parser = parse_cid)]
     cids: Vec<Cid>,
     /// Remove the pins from the IPFS node, without undo
     #[arg(long)]
@@ -23,6 +23,11 @@ pub(crate) struct ExtraPinsArgs {
     /// Do not ask
     #[arg(short, long, requires = "unpin")]
     yes: bool,
+}
+
+fn parse_cid(text: &str) -> Result<Cid, &'static str> {
+    text.parse()
+        .map_err(|_| "this is not a CID, and extra pins have no names")
 }
 
 impl Text for ExtraPin {

@@ -62,7 +62,7 @@ pub(crate) enum RepairArgs {
     /// Resume the repair
     Resume {
         /// Continue the repair although too many peers are down, until these peers are up again
-        #[arg(long)]
+        #[arg(short, long)]
         force: bool,
     },
 }

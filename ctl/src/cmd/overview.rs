@@ -1,7 +1,7 @@
 //! `overview`: shows the state of the cluster, once or repeatedly.
 
 use ipfs_cluster_ctl::client::Client;
-use std::{io::IsTerminal, time::Duration};
+use std::time::Duration;
 
 use ipfs_cluster_protocol::api::overview::{ClusterStatus, Overview};
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -9,7 +9,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use super::CommandContext;
 use crate::{
     exit::{CommandError, ExitReason},
-    output::{self, Encoding, Text},
+    output::{self, Text},
 };
 
 /// Time without a response after which `--watch --check` fails.
@@ -48,7 +48,6 @@ impl CommandContext {
                 false => ExitReason::Success,
             });
         };
-        let repaints = self.encoding == Encoding::Text && std::io::stdout().is_terminal();
         let mut ticks = interval(Duration::from_secs(seconds));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks.tick().await;
@@ -56,9 +55,13 @@ impl CommandContext {
         loop {
             match &current {
                 Ok(overview) => {
-                    match repaints {
-                        true => output::write(&repaint(&overview.colored()))?,
-                        false => self.encoding.print(overview)?,
+                    match self
+                        .encoding
+                        .table_width()
+                        .and_then(|width| overview.table(width))
+                    {
+                        Some(text) => output::write(&repaint(&text))?,
+                        None => self.encoding.print(overview)?,
                     }
                     if finds_problem(overview) {
                         return Ok(ExitReason::ProblemFound);

@@ -95,6 +95,17 @@ pub(super) fn is_name(text: &str) -> bool {
     text.len() < CID_BYTES_MIN && !text.starts_with('/') && !text.contains(':')
 }
 
+/// Fails for a name in a command that cannot take one. `other` is the next step.
+pub(super) fn refuse_name(text: &str, other: &str) -> Result<(), CommandError> {
+    if !is_name(text) || parse_link(text).is_ok() {
+        return Ok(());
+    }
+    let text = printable(&format!(
+        "\"{text}\" is not a CID, and names are not possible here"
+    ));
+    Err(CommandError::local("parsing cid", text).with_hint(other))
+}
+
 /// Returns the error for a text that is neither a link nor a name. `list` is the command that shows the names.
 pub(super) fn unknown_name(
     text: &str,
@@ -203,7 +214,7 @@ impl CommandContext {
         }
     }
 
-    /// Parses the target of a site or a name, which can be the name of a pin. `hint` is the next step for other texts.
+    /// Parses the target of a site or a name, which can start with the name of a pin or a version. `hint` is the next step for a local directory.
     pub(super) async fn target(
         &self,
         text: &str,
@@ -212,7 +223,20 @@ impl CommandContext {
         match parse_target(text) {
             Err(invalid) => match self.cid_of_name(text).await? {
                 Some(cid) => Ok(format!("/ipfs/{cid}")),
-                None => Err(CommandError::local("parsing target", invalid).with_next_step(hint)),
+                // A directory of this machine is more likely meant than a path in a pin with its name.
+                None if hint.is_some() => {
+                    Err(CommandError::local("parsing target", invalid).with_next_step(hint))
+                }
+                None => match self.named_path(text).await? {
+                    Some(content) => parse_target(&content.path)
+                        .map_err(|e| CommandError::local("parsing target", e)),
+                    None => Err(unknown_name(
+                        text,
+                        CommandError::local("parsing target", invalid),
+                        "pin",
+                        "pin ls",
+                    )),
+                },
             },
             Ok(target) => Ok(target),
         }

@@ -103,8 +103,12 @@ impl SelectionFlags {
             let text = "invalid limit 0; use at least 1";
             return Err(CommandError::local("selecting pins", text));
         }
-        self.conditions.conditions(client).await?.add_to(&mut query);
+        let conditions = self.conditions.conditions(client).await?;
+        conditions.add_to(&mut query);
         let is_paged = self.limit.is_some() || self.cursor.is_some();
+        if is_paged && conditions.name_prefix.is_some() {
+            query.push("order", "newest");
+        }
         let mut left = self.limit.unwrap_or(usize::MAX);
         let mut cursor = self.cursor.clone();
         let bar = item_counter();

@@ -29,7 +29,6 @@ use crate::{
         self, Encoding, Text, format_time,
         maintenance::leaving_trash,
         table::{Align, CID, Column, NAME, SIZE, Table, printable},
-        terminal::note_hidden_cids,
         units::counted,
     },
 };
@@ -90,7 +89,7 @@ pub(crate) struct RowFlags {
     /// Select pins that were removed up to this time
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
-    /// Select pins that were removed for this cause
+    /// Select pins that were removed for this reason
     #[arg(long, value_parser = Removal::NAMES.to_vec())]
     reason: Option<String>,
     /// Select the pins that one command has removed, with the ID that it has printed
@@ -137,14 +136,18 @@ async fn print_table(
         NAME,
         SIZE,
         ("REMOVED (UTC)", Align::Left, &[]),
-        ("CAUSE", Align::Left, &[(4, 6)]),
+        ("REASON", Align::Left, &[(4, 6)]),
         ("OWNER", Align::Left, &[(1, 0)]),
         CID,
     ];
     let (mut table, mut count) = (Table::within(COLUMNS, width), 0);
     while let Some(row) = rows.try_next().await? {
         let [cid, name, size, owner, _, cause] = fields(&row);
-        let name = if name.is_empty() { cid.clone() } else { name };
+        let name = match row.claim.owner.version {
+            Some(number) => format!("{}@{number}", printable(&row.claim.owner.id)),
+            None if name.is_empty() => cid.clone(),
+            None => name,
+        };
         table.row([name, size, format_time(row.removed_at), cause, owner, cid]);
         output::write(&table.ready())?;
         count += 1;
@@ -154,9 +157,8 @@ async fn print_table(
     } else {
         table.render() + "\n"
     };
-    output::write(&format!("{lines}{} in the trash\n", counted(count, "pin")))?;
-    note_hidden_cids(&table);
-    Ok(())
+    let (pins, note) = (counted(count, "pin"), table.note());
+    output::write(&format!("{lines}{pins} in the trash\n{note}"))
 }
 
 impl Text for TrashReport {

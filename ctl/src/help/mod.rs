@@ -6,8 +6,8 @@ mod examples;
 
 use std::fmt::Write as _;
 
-use clap::{Arg, Command, builder::Resettable};
-use ipfs_cluster_runtime::command_line::grouped_help;
+use clap::{Arg, ArgAction, Command, builder::Resettable};
+use ipfs_cluster_runtime::command_line::{self, grouped_help};
 
 use self::examples::EXAMPLES;
 use crate::args::NAME;
@@ -62,7 +62,7 @@ const SHORT_FLAGS: [(char, &str); 5] = [
 ];
 
 /// Words of other programs, with the command that they mean here.
-const SYNONYMS: [(&str, &str); 7] = [
+const SYNONYMS: [(&str, &str); 11] = [
     ("list", "ls"),
     ("remove delete del", "rm"),
     ("unpin rm remove delete del", "pin rm"),
@@ -70,6 +70,10 @@ const SYNONYMS: [(&str, &str); 7] = [
     ("upload put", "add"),
     ("download", "get"),
     ("gc", "ipfs gc"),
+    ("rm remove delete del", "revoke"),
+    ("create new add", "gen"),
+    ("gen new add", "create"),
+    ("log versions snapshots", "history"),
 ];
 
 fn has_word(words: &str, word: &str) -> bool {
@@ -84,10 +88,7 @@ pub(crate) fn present(root: Command) -> Command {
 
 fn present_command(mut command: Command, path: &str) -> Command {
     if let Some((_, lines)) = EXAMPLES.iter().find(|(own, _)| *own == path) {
-        let mut text = String::from("Examples:");
-        for line in lines.lines() {
-            let _ = write!(text, "\n  {NAME} {line}");
-        }
+        let mut text = command_line::examples(NAME, lines);
         if let Some(notes) = command.get_after_help() {
             let _ = write!(text, "\n\n{notes}");
         }
@@ -125,6 +126,13 @@ fn present_flag(mut flag: Arg, path: &str) -> Arg {
     if (path, &*name) == ("pin rm", "wait") {
         flag = flag.help("Wait until the peers have unpinned the content");
     }
+    if (path, &*name) == ("health ready", "wait") {
+        flag = flag
+            .num_args(0)
+            .value_name(Resettable::Reset)
+            .value_parser(Resettable::Reset)
+            .action(ArgAction::SetTrue);
+    }
     flag.hide(is_hidden).hide_short_help(is_rare)
 }
 
@@ -137,9 +145,17 @@ pub(crate) fn suggestion(parent: &Command, name: &str, similar: &[String]) -> Op
             .is_some()
     };
     let synonyms = SYNONYMS.iter().filter(|(words, _)| has_word(words, name));
-    // The best guess of clap is last.
+    // Clap misses typos in short names, and its best guess is last.
+    let visible = parent
+        .get_subcommands()
+        .filter(|below| !below.is_hide_set());
+    let lower = name.to_lowercase();
+    let mistyped = visible
+        .map(Command::get_name)
+        .filter(|own| strsim::osa_distance(own, &lower) <= 1);
     let mut guesses = synonyms
         .map(|(_, path)| *path)
+        .chain(mistyped)
         .chain(similar.iter().rev().map(String::as_str));
     guesses.find(exists).map(str::to_owned)
 }
@@ -147,6 +163,8 @@ pub(crate) fn suggestion(parent: &Command, name: &str, similar: &[String]) -> Op
 #[cfg(test)]
 mod tests {
     use std::ffi::OsString;
+
+    use ipfs_cluster_runtime::command_line::HELP_WIDTH_MIN;
 
     use super::*;
     use crate::args::{self, commands_without_help};
@@ -182,7 +200,7 @@ mod tests {
             assert!(lines.iter().any(|line| line.contains(&path)), "{path}");
             for line in lines {
                 assert!(
-                    NAME.len() + line.len() + 3 <= 100,
+                    NAME.len() + line.len() + 3 <= HELP_WIDTH_MIN,
                     "the help would wrap {line}"
                 );
                 // A description follows two spaces.
@@ -203,6 +221,31 @@ mod tests {
                 let parsed = args::parse(words.map(OsString::from));
                 assert!(parsed.is_ok() || line.starts_with("help "), "{line}");
             }
+        }
+    }
+
+    #[test]
+    fn list_of_commands_fits_a_narrow_terminal() {
+        for line in grouped_help(&commands_without_help(), &GROUPS).lines() {
+            assert!(line.len() <= HELP_WIDTH_MIN, "{line}");
+        }
+    }
+
+    #[test]
+    fn typos_in_short_names_get_suggestions() {
+        let root = args::command_tree();
+        let pin = root.find_subcommand("pin").unwrap();
+        for (parent, typo, meant) in [
+            (&root, "sl", Some("ls")),
+            (&root, "pni", Some("pin")),
+            (&root, "GET", Some("get")),
+            (&root, "rm", Some("pin rm")),
+            (pin, "mr", Some("rm")),
+            (pin, "xy", None),
+            (root.find_subcommand("token").unwrap(), "rm", Some("revoke")),
+            (root.find_subcommand("key").unwrap(), "create", Some("gen")),
+        ] {
+            assert_eq!(suggestion(parent, typo, &[]).as_deref(), meant, "{typo}");
         }
     }
 

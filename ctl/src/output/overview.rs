@@ -2,7 +2,7 @@
 
 use std::{fmt::Write as _, time::Duration};
 
-use console::Style;
+use console::{Style, measure_text_width};
 use ipfs_cluster_protocol::{
     api::overview::{
         ClusterStatus, Overview, OverviewPeer, PeerState, PinClasses, Problem, ProblemCode,
@@ -13,7 +13,7 @@ use ipfs_cluster_protocol::{
 
 use super::{
     network,
-    table::{Align, Table, peer_label, printable},
+    table::{Align, Column, Table, peer_label, printable},
     text::Text,
     units,
 };
@@ -23,31 +23,34 @@ const UNKNOWN: &str = "-";
 
 impl Text for Overview {
     fn text(&self) -> String {
-        render(
-            self,
-            Duration::from_millis(units::now().0),
-            Style::new().force_styling(false),
-        )
+        within(self, usize::MAX, false)
     }
 
     fn colored(&self) -> String {
-        render(
-            self,
-            Duration::from_millis(units::now().0),
-            Style::new().force_styling(true),
-        )
+        within(self, usize::MAX, true)
+    }
+
+    fn table(&self, width: usize) -> Option<String> {
+        Some(within(self, width, console::colors_enabled()))
     }
 }
 
+fn within(overview: &Overview, width: usize, has_colors: bool) -> String {
+    let now = Duration::from_millis(units::now().0);
+    render(overview, now, Style::new().force_styling(has_colors), width)
+}
+
 /// Formats the overview. `now` is the time since the Unix epoch, and `style` enables the colors.
-fn render(overview: &Overview, now: Duration, style: Style) -> String {
-    let mut out = format!(
-        "Status: {}   Leader: {}   Quorum: {}\n\n",
-        status(overview.status, &style),
-        leader(overview),
-        quorum(overview)
-    );
-    out.push_str(&peers(&overview.peers, now, &style));
+fn render(overview: &Overview, now: Duration, style: Style, width: usize) -> String {
+    let (status, leader) = (status(overview.status, &style), leader(overview));
+    let first = format!("Status: {status}   Leader: {leader}");
+    let second = format!("Quorum: {}", quorum(overview));
+    let mut out = format!("{first}   {second}");
+    if measure_text_width(&out) > width {
+        out = format!("{first}\n{second}");
+    }
+    out.push_str("\n\n");
+    out.push_str(&peers(&overview.peers, now, &style, width));
     let peers = overview.peers.iter();
     if (overview.peers.len(), overview.voters) == (2, 1) {
         out.push_str("only one of two peers votes, and its failure stops all writes; a third peer makes all of them vote\n");
@@ -110,18 +113,19 @@ fn count(n: Option<u64>) -> String {
     n.map_or_else(|| UNKNOWN.to_owned(), format_count)
 }
 
-fn peers(peers: &[OverviewPeer], now: Duration, style: &Style) -> String {
-    let mut table = Table::new(&[
-        ("PEER", Align::Left),
-        ("STATE", Align::Left),
-        ("ROLE", Align::Left),
-        ("VERSION", Align::Left),
-        ("FREE", Align::Left),
-        ("PINS", Align::Right),
-        ("QUEUED", Align::Right),
-        ("FAILING", Align::Right),
-        ("VERIFIED", Align::Left),
-    ]);
+fn peers(peers: &[OverviewPeer], now: Duration, style: &Style, width: usize) -> String {
+    const COLUMNS: &[Column] = &[
+        ("PEER", Align::Name, &[(2, 16), (4, 8)]),
+        ("STATE", Align::Left, &[]),
+        ("ROLE", Align::Left, &[(5, 0)]),
+        ("VERSION", Align::Left, &[(3, 0)]),
+        ("FREE", Align::Left, &[]),
+        ("PINS", Align::Right, &[]),
+        ("QUEUED", Align::Right, &[]),
+        ("FAILING", Align::Right, &[]),
+        ("VERIFIED", Align::Left, &[(1, 0)]),
+    ];
+    let mut table = Table::within(COLUMNS, width);
     for peer in peers {
         let version = peer.version.as_deref().map(printable);
         let free = peer.free_bytes.map(format_size);
@@ -239,6 +243,7 @@ mod tests {
             &overview,
             at("2026-12-17T07:17:12Z"),
             Style::new().force_styling(false),
+            usize::MAX,
         );
         let expected = format!(
             "\
@@ -261,9 +266,23 @@ WARNING  peer2 is down
             &overview,
             at("2026-12-17T07:17:12Z"),
             Style::new().force_styling(true),
+            usize::MAX,
         );
         assert!(colored.contains("\u{1b}[33mWARNING"), "{colored:?}");
         assert_eq!(console::strip_ansi_codes(&colored), expected);
+    }
+
+    #[test]
+    fn overview_fits_a_narrow_terminal() {
+        let text = overview("null", "").table(80).unwrap();
+        assert!(
+            text.lines().all(|line| measure_text_width(line) <= 80),
+            "{text}"
+        );
+        assert!(
+            text.contains("\nQuorum: 2 of 3") && text.contains("QUEUED  FAILING"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -6,6 +6,8 @@ use console::{measure_text_width, truncate_str};
 pub(crate) use ipfs_cluster_protocol::api::input::printable;
 use ipfs_cluster_protocol::id::PeerId;
 
+use super::terminal;
+
 /// Number of rows that determine the widths of the columns. Later rows are printed at once.
 const MEASURED_ROWS: usize = 1000;
 /// Space between two columns.
@@ -16,7 +18,7 @@ type Steps = &'static [(u8, usize)];
 /// Heading, alignment and steps.
 pub(crate) type Column = (&'static str, Align, Steps);
 
-pub(crate) const NAME: Column = ("NAME", Align::Left, &[(2, 14), (5, 4)]);
+pub(crate) const NAME: Column = ("NAME", Align::Name, &[(2, 14), (5, 4)]);
 pub(crate) const SIZE: Column = ("SIZE", Align::Right, &[]);
 /// A shortened CID is useless, so it comes whole or not at all.
 pub(crate) const CID: Column = ("CID", Align::Left, &[(3, 0)]);
@@ -25,6 +27,8 @@ pub(crate) const CID: Column = ("CID", Align::Left, &[(3, 0)]);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Align {
     Left,
+    /// Left, and shortened in the middle, because names often differ only at their ends.
+    Name,
     Right,
 }
 
@@ -35,13 +39,18 @@ pub(crate) struct Table {
     /// Rows that are not rendered yet, at first with the headings.
     rows: Vec<Vec<String>>,
     widths: Option<Vec<usize>>,
+    /// Position of the column [`CID`].
+    cids_at: Option<usize>,
 }
 
 impl Table {
-    /// Creates a table of any width.
+    /// Creates a table that shortens no cell. If it is wider than the terminal, each row becomes a paragraph.
     pub(crate) fn new(columns: &[(&str, Align)]) -> Self {
         let columns = columns.iter().map(|(name, align)| (*name, *align, &[][..]));
-        Self::within(&Vec::from_iter(columns), usize::MAX)
+        Self::within(
+            &Vec::from_iter(columns),
+            terminal::width().unwrap_or(usize::MAX),
+        )
     }
 
     /// Creates a table whose columns give way until it fits into a width.
@@ -53,6 +62,7 @@ impl Table {
                 columns.iter().map(|(name, ..)| (*name).to_owned()),
             )],
             widths: None,
+            cids_at: columns.iter().position(|(name, ..)| *name == CID.0),
         }
     }
 
@@ -69,11 +79,37 @@ impl Table {
         }
     }
 
-    /// Returns whether the last column has had no space in the rendered lines.
-    pub(crate) fn lacks_last_column(&self) -> bool {
-        self.widths
-            .as_ref()
-            .is_some_and(|widths| widths.last() == Some(&0))
+    /// Returns a line for the end of the output if the CIDs have had no space in the rendered lines.
+    pub(crate) fn note(&self) -> &'static str {
+        match self.widths.as_ref().zip(self.cids_at) {
+            Some((widths, at)) if widths[at] == 0 => {
+                "note: a wider terminal, a pipe or --json shows the CIDs\n"
+            }
+            _ => "",
+        }
+    }
+
+    /// Returns by how much a line with these columns is too long.
+    fn excess(&self, widths: &[usize]) -> usize {
+        let shown = widths.iter().filter(|width| **width > 0);
+        let used: usize = shown.map(|width| width + GAP.len()).sum();
+        used.saturating_sub(self.width.saturating_add(GAP.len()))
+    }
+
+    /// Returns each cell in a line of its own, after its heading.
+    fn paragraphs(&self) -> String {
+        let Some((headings, rows)) = self.rows.split_first() else {
+            return String::new();
+        };
+        let width = headings.iter().map(String::len).max().unwrap_or(0);
+        let paragraphs = rows.iter().map(|row| {
+            let cells = headings
+                .iter()
+                .zip(row)
+                .filter(|(_, cell)| !cell.is_empty());
+            String::from_iter(cells.map(|(heading, cell)| format!("{heading:width$}{GAP}{cell}\n")))
+        });
+        Vec::from_iter(paragraphs).join("\n")
     }
 
     fn measure(&self) -> Vec<usize> {
@@ -87,17 +123,9 @@ impl Table {
             steps.iter().map(move |(turn, least)| (*turn, (at, *least)))
         });
         let steps = BTreeMap::from_iter(steps);
-        let excess = |widths: &[usize]| {
-            let used: usize = widths
-                .iter()
-                .filter(|width| **width > 0)
-                .map(|width| width + GAP.len())
-                .sum();
-            used.saturating_sub(self.width.saturating_add(GAP.len()))
-        };
         let (natural, mut dropped) = (widths.clone(), Vec::new());
         for (at, least) in steps.values().copied() {
-            match (excess(&widths), least) {
+            match (self.excess(&widths), least) {
                 (0, _) => break,
                 (_, 0) => {
                     // The other columns get the space back.
@@ -116,6 +144,10 @@ impl Table {
     /// Returns the remaining lines.
     pub(crate) fn render(&mut self) -> String {
         let widths = self.widths.take().unwrap_or_else(|| self.measure());
+        let is_rigid = self.columns.iter().all(|(_, steps)| steps.is_empty());
+        if is_rigid && self.rows.len() > 1 && self.excess(&widths) > 0 {
+            return self.paragraphs();
+        }
         let mut out = String::new();
         for row in take(&mut self.rows) {
             let cells = row
@@ -127,12 +159,13 @@ impl Table {
                 let cell = match measure_text_width(cell) > *width
                     && steps.iter().any(|(_, least)| *least > 0)
                 {
+                    true if *align == Align::Name => without_middle(cell, *width).into(),
                     true => truncate_str(cell, *width, "…"),
                     false => cell.into(),
                 };
                 let padding = " ".repeat(width.saturating_sub(measure_text_width(&cell)));
                 match align {
-                    Align::Left => format!("{cell}{padding}"),
+                    Align::Left | Align::Name => format!("{cell}{padding}"),
                     Align::Right => format!("{padding}{cell}"),
                 }
             });
@@ -151,8 +184,22 @@ impl Table {
     ) -> String {
         let mut table = Self::within(columns, width);
         rows.for_each(|row| table.row(row));
-        table.render()
+        table.render() + table.note()
     }
+}
+
+/// Shortens a text without colors, and keeps its end in up to half of the width.
+fn without_middle(text: &str, width: usize) -> String {
+    let ends = text.char_indices().rev().map(|(at, _)| &text[at..]);
+    let end = ends
+        .take(width)
+        .take_while(|end| measure_text_width(end) <= width / 2)
+        .last();
+    let end = end.unwrap_or_default();
+    format!(
+        "{}{end}",
+        truncate_str(text, width - measure_text_width(end), "…")
+    )
 }
 
 /// Returns the label of a peer for a terminal.
@@ -181,15 +228,37 @@ mod tests {
             let row = vec![name.clone(), "12 MB".to_owned(), cid.clone()];
             let text = Table::of(&[NAME, SIZE, CID], width, [row].into_iter());
             assert!(
-                text.lines().all(|line| measure_text_width(line) <= width),
+                text.lines()
+                    .take(2)
+                    .all(|line| measure_text_width(line) <= width),
                 "{text}"
             );
+            assert_ne!(text.contains(&cid), text.contains("shows the CIDs"));
             (text.contains(&name), text.contains(&cid))
         };
         let shown = [120, 95, 80, 20].map(render);
         assert_eq!(
             shown,
             [(true, true), (false, true), (true, false), (false, false)]
+        );
+    }
+
+    #[test]
+    fn rows_become_paragraphs_if_no_column_gives_way() {
+        let rows = [["blog", "k51qzi5uqu"], ["shop", ""]].map(|row| row.map(str::to_owned).into());
+        let columns: [Column; 2] = [("NAME", Align::Left, &[]), ("ID", Align::Left, &[])];
+        let text = |width| Table::of(&columns, width, rows.clone().into_iter());
+        assert_eq!(text(16), "NAME  ID\nblog  k51qzi5uqu\nshop\n");
+        assert_eq!(text(15), "NAME  blog\nID    k51qzi5uqu\n\nNAME  shop\n");
+    }
+
+    #[test]
+    fn shortened_names_keep_their_ends() {
+        let rows = ["holiday-photos-of-anna@12", "写真写真写真写真写真1"];
+        let rows = rows.map(|name| vec![name.to_owned()]).into_iter();
+        assert_eq!(
+            Table::of(&[NAME], 14, rows),
+            "NAME\nholida…anna@12\n写真写…真写真1\n"
         );
     }
 

@@ -23,12 +23,13 @@ use super::{
 };
 use crate::exit::CommandError;
 
-const PEER: Column = ("PEER", Align::Left, &[(4, 8)]);
+const PEER: Column = ("PEER", Align::Name, &[(4, 8)]);
 
 /// Returns the width of standard output if it is a terminal.
 pub(crate) fn width() -> Option<usize> {
     let terminal = Term::stdout();
-    terminal.is_term().then(|| terminal.size().1.into())
+    // Unit tests share the terminal of their caller.
+    (terminal.is_term() && !cfg!(test)).then(|| terminal.size().1.into())
 }
 
 fn or_dash(text: Option<String>) -> String {
@@ -57,6 +58,7 @@ pub(crate) struct PinTable {
     pins: u64,
     bytes: u64,
     without_size: u64,
+    has_errors: bool,
 }
 
 impl PinTable {
@@ -73,6 +75,7 @@ impl PinTable {
             pins: 0,
             bytes: 0,
             without_size: 0,
+            has_errors: false,
         }
     }
 
@@ -108,7 +111,10 @@ impl PinTable {
                 cells.extend(["sharded".to_owned(), format_time(info.created)])
             }
             PinView::List => cells.extend([copies.count().to_string(), format_time(info.created)]),
-            PinView::Status => cells.push(summary(info)),
+            PinView::Status => {
+                self.has_errors |= info.peer_map.values().any(|peer| !peer.error.is_empty());
+                cells.push(summary(info));
+            }
         }
         cells.push(info.cid.to_string());
         self.pins += 1;
@@ -128,24 +134,17 @@ impl PinTable {
             0 => String::new(),
             count => format!(", without {} of unknown size", format_count(count)),
         };
-        write(&format!(
-            "{rows}\n{pins}, {}{unknown}\n",
-            format_size(self.bytes)
-        ))?;
-        note_hidden_cids(&self.table);
+        let (size, note) = (format_size(self.bytes), self.table.note());
+        write(&format!("{rows}\n{pins}, {size}{unknown}\n{note}"))?;
+        if self.has_errors {
+            eprintln!("next: `ipfs-cluster-ctl status NAME` shows the whole errors of a pin");
+        }
         Ok(())
     }
 }
 
-/// Follows a rendered table whose last column has the CIDs.
-pub(crate) fn note_hidden_cids(table: &Table) {
-    if table.lacks_last_column() {
-        eprintln!("note: a wider terminal, a pipe or --json shows the CIDs");
-    }
-}
-
 /// Returns the options of a pin, one in each line.
-pub(super) fn pin(pin: &Pin) -> String {
+pub(super) fn pin(pin: &Pin, size: Option<u64>) -> String {
     let copies = match (pin.replication_factor_min, pin.replication_factor_max) {
         (-1, _) => "one on each peer".to_owned(),
         (min, max) if min == max => min.to_string(),
@@ -157,6 +156,10 @@ pub(super) fn pin(pin: &Pin) -> String {
         ("copies", copies),
         ("expires", expires.unwrap_or_else(|| "never".to_owned())),
     ];
+    lines.extend(
+        size.filter(|size| *size > 0)
+            .map(|size| ("size", format_size(size))),
+    );
     if pin.max_depth == 0 {
         lines.push(("mode", "direct".to_owned()));
     }
@@ -306,4 +309,24 @@ pub(super) fn collection(collected: &RepoGc, width: usize) -> String {
         "{table}\n{} removed{freed}\n{failures}",
         counted(total, "block")
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn copy_with_an_error_does_not_count_as_pinned() {
+        let info = json!({"cid": "bafkqaaa", "peer_map": {
+            "12D3KooWJUSc6kjcpkjZ9AkCkQZfiCQgSR65uVY6UaHRWBAvqTyA": {"status": "pinned", "error": "unread"},
+            "12D3KooWMeLtjJkrx2SsM5wmWPkJ9acpT6VeG6rti56XnQDrSgdp": {"status": "pinned"},
+        }});
+        let text = summary(&serde_json::from_value(info).unwrap());
+        assert_eq!(
+            console::strip_ansi_codes(&text),
+            "1 in doubt, 1 pinned: unread"
+        );
+    }
 }

@@ -14,7 +14,7 @@ use super::{
 const ADDRESSES_MAX: usize = 3;
 
 impl CommandContext {
-    pub(super) async fn invite(&self) -> Result<ExitCode, CommandError> {
+    pub(super) async fn invite(&self, json: bool) -> Result<ExitCode, CommandError> {
         let failed = |text: &str| CommandError::new("inviting a peer", text);
         let config = self.load().await?.config;
         let running = Addresses::read(&self.config_dir, &*self.env.disk);
@@ -29,7 +29,17 @@ impl CommandContext {
             return Err(failed("the peer has no address for other peers"));
         }
         let has_unit = self.config_dir == Path::new(PACKAGE_DIR);
-        println!("{}", commands(&config, &addresses, has_unit));
+        let text = commands(&config, &addresses, has_unit);
+        if json {
+            let addresses = Vec::from_iter(addresses.iter().map(ToString::to_string));
+            let commands = Vec::from_iter(text.lines());
+            println!(
+                "{}",
+                serde_json::json!({ "addresses": addresses, "commands": commands })
+            );
+        } else {
+            println!("{text}");
+        }
         eprintln!(
             "The commands contain the cluster secret, with which anyone can join the cluster."
         );

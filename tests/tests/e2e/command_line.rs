@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
 use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, tenants::start_with_login};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{
     add,
@@ -93,6 +93,111 @@ fn unique_name_stands_for_its_cid() {
         assert_eq!(run(peer, 0, "cat 2026/report"), "report");
         let unknown = ["other: no pin has this name", "1 failed"];
         assert_prints(peer, 2, "pin rm 2026/report other", &unknown);
+    });
+}
+
+#[test]
+fn sites_and_names_take_versions_and_paths() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let page = dir.path().join("www");
+        fs::create_dir(&page).unwrap();
+        fs::write(page.join("index.html"), "first").unwrap();
+        run(
+            peer,
+            0,
+            &format!("folder save {} docs", dir.path().display()),
+        );
+        let root = run(peer, 0, "pin ls -q docs@1");
+        run(peer, 0, "key gen blog");
+        run(peer, 0, "name publish --key blog docs@1");
+        assert_prints(peer, 0, "name ls", &[root.trim()]);
+        run(peer, 0, "site set a.test docs@1/www");
+        assert_prints(peer, 0, "site ls", &[&format!("{}/www", root.trim())]);
+        assert_prints(
+            peer,
+            1,
+            "site set a.test typo",
+            &["no pin is named \"typo\""],
+        );
+    });
+}
+
+#[test]
+fn deployment_warns_of_fewer_copies() {
+    run_test(async {
+        let setup = Setup::with_peers(2)
+            .with_env("CLUSTER_REPLICATIONFACTORMIN", "1")
+            .with_env("CLUSTER_REPLICATIONFACTORMAX", "1");
+        let cluster = Cluster::start(setup).await;
+        let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let deploy = |text: &str, flags: &[&str]| {
+            fs::write(dir.path().join("index.html"), text).unwrap();
+            let args = [
+                &["site", "deploy", dir.path().to_str().unwrap(), "a.test"],
+                flags,
+            ];
+            let (code, _, notes) = peer.ctl(&args.concat());
+            assert_eq!(code, 0, "{notes}");
+            notes.contains("fewer copies")
+        };
+        assert!(!deploy("first", &["--replication", "-1"]));
+        assert!(!deploy("second", &["--replication", "1"]));
+        assert!(!deploy("third", &["--replication", "-1"]));
+        assert!(deploy("fourth", &[]));
+        assert!(!deploy("fifth", &[]));
+    });
+}
+
+#[test]
+fn limit_lists_the_newest_pins_of_any_pattern() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        for name in ["f2", "f1", "other", "f4", "f3"] {
+            add(peer, &format!("name={name}"), name.as_bytes()).await;
+        }
+        for command in [&["pin", "ls"][..], &["status"]] {
+            let page = |flags: &[&str]| {
+                let args = [command, &["--json", "--name", "f*", "--limit", "3"], flags];
+                let (_, lines, note) = peer.ctl(&args.concat());
+                let pins = lines
+                    .lines()
+                    .map(|line| serde_json::from_str::<Value>(line).unwrap());
+                (Value::from_iter(pins.map(|pin| pin["name"].clone())), note)
+            };
+            let (names, note) = page(&[]);
+            assert_eq!(names, json!(["f3", "f4", "f1"]));
+            let cursor = note.trim().rsplit(' ').next().unwrap();
+            assert_eq!(page(&["--cursor", cursor]).0, json!(["f2"]));
+        }
+        for command in ["pin ls", "pin ls f1", "pin ls --name f1"] {
+            assert_prints(peer, 0, &format!("{command} --json"), &[r#""size":10}"#]);
+            assert!(!run(peer, 0, &format!("{command} --enc json")).contains("\"size\""));
+        }
+    });
+}
+
+#[test]
+fn check_finds_a_changed_list_of_pins() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        add(peer, "name=a", b"first").await;
+        let list = peer.dir.join("list").display().to_string();
+        let check = format!("backup --check {list}");
+        run(peer, 0, &format!("backup {list}"));
+        assert_prints(
+            peer,
+            0,
+            &check,
+            &["1 pin", "is unchanged", "has no content"],
+        );
+        fs::write(&list, "").unwrap();
+        assert_prints(peer, 4, &check, &["it has 0 pins, and the backup had 1"]);
+        fs::remove_file(format!("{list}.records")).unwrap();
+        assert_prints(peer, 1, &check, &["has no file of records"]);
     });
 }
 
@@ -232,6 +337,14 @@ fn table_of_pins_tells_versions_apart() {
             table.contains("work@1 ") && table.contains("work@2 "),
             "{table}"
         );
+        assert!(on_terminal(peer, 80, "folder history work").contains("shows the CIDs"));
+        assert!(on_terminal(peer, 60, "folder ls").contains("\nwork "));
+        run(peer, 0, "folder rm work");
+        let table = on_terminal(peer, 80, "trash ls");
+        assert!(
+            table.contains("work@1 ") && table.contains("work@2 "),
+            "{table}"
+        );
     });
 }
 
@@ -274,6 +387,10 @@ fn terminal_gets_tables_and_json_has_one_form() {
         run(peer, 0, "key gen blog");
         run(peer, 0, "tenant create acme");
         run(peer, 0, "site set a.test /ipns/b.test");
+        for command in ["key ls", "--help"] {
+            on_terminal(peer, 80, command);
+        }
+        run(peer, 0, "deny add /ipns/c.test /ipns/d.test");
         for (command, name) in [("tenant rm acme", "acme"), ("site rm a.test", "a.test")] {
             let args = Vec::from_iter(command.split(' ').chain(["--json"]));
             assert_eq!(peer.ctl(&args).1, format!("{{\"removed\":\"{name}\"}}\n"));
@@ -286,6 +403,10 @@ fn terminal_gets_tables_and_json_has_one_form() {
             ("site ls", 0),
             ("overview", 1),
             ("health ready", 1),
+            ("health ready --wait", 1),
+            ("health ready --wait 1m", 1),
+            ("health ready --wait=1m", 1),
+            ("deny ls", 2),
             ("health graph", 1),
         ] {
             let text = run(peer, 0, &format!("{command} --json"));

@@ -208,6 +208,13 @@ fn invite_carries_settings_and_overview_compares_them() {
             .await;
         let commands =
             String::from_utf8(first.command(&["invite"]).output().unwrap().stdout).unwrap();
+        let json = first
+            .command(&["invite", "--json"])
+            .output()
+            .unwrap()
+            .stdout;
+        let json: Value = serde_json::from_slice(&json).unwrap();
+        assert_eq!(json["commands"], Value::from_iter(commands.lines()));
         let new = Peer::existing("new", dir.path(), loopback_env("new"));
         let mut init = new.shell(commands.lines().next().unwrap());
         assert!(

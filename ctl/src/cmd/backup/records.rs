@@ -173,6 +173,24 @@ impl Fit {
     }
 }
 
+/// Returns the number of pins in a regular file that differs from the summary in its `records`. Warns of that, and of an outdated backup.
+pub(super) fn changed_pins(
+    list: &Path,
+    records: &Path,
+    summary: &BackupSummary,
+) -> Result<Option<u64>, CommandError> {
+    if !summary.is_latest {
+        eprintln!("warning: the backup was made without a quorum, and may lack the latest writes");
+    }
+    let pins = list.is_file().then(|| examine_pins(list));
+    let pins = pins.transpose().map_err(|e| FILE.invalid(list, e))?;
+    let Some((lines, _)) = pins.filter(|(_, hash)| *hash != summary.pins_sha256) else {
+        return Ok(None);
+    };
+    warn_of_other_pins(list.display(), records.display(), lines, summary);
+    Ok(Some(lines))
+}
+
 /// Reads the records, if the backup has a file of them.
 pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<(RecordBackup, Fit)>, CommandError> {
     let Some(path) = FILE.existing(args.records.as_deref(), &args.file) else {
@@ -182,20 +200,15 @@ pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<(RecordBackup, Fi
         return Ok(None);
     };
     let (backup, _) = read_records(&path)?;
-    if !backup.summary.is_latest {
-        eprintln!("warning: the backup was made without a quorum, and may lack the latest writes");
-    }
-    let pins = args.file.is_file().then(|| examine_pins(&args.file));
-    let pins = pins.transpose().map_err(|e| FILE.invalid(&args.file, e))?;
-    let lines = match pins {
-        None => return Ok(Some((backup, Fit::Unchecked))),
-        Some((_, hash)) if hash == backup.summary.pins_sha256 => {
-            return Ok(Some((backup, Fit::Matching)));
-        }
-        Some((lines, _)) => lines,
+    let Some(lines) = changed_pins(&args.file, &path, &backup.summary)? else {
+        let fit = if args.file.is_file() {
+            Fit::Matching
+        } else {
+            Fit::Unchecked
+        };
+        return Ok(Some((backup, fit)));
     };
-    let (pins, path) = (args.file.display(), path.display());
-    warn_of_other_pins(pins, &path, lines, &backup.summary);
+    let path = path.display();
     if args.records.is_none() && !backup.records.is_empty() {
         eprintln!("warning: ignoring {path} with its tokens; to restore it, add --records {path}");
     }

@@ -362,7 +362,10 @@ fn encode(action: BulkAction, entry: Entry) -> Result<(Option<Cid>, Line), Inval
         }
         BulkAction::Restore => {
             let path = link.to_string();
-            return Err(InvalidLine::new(&path, "the line is not a pin of a backup"));
+            return Err(InvalidLine::new(
+                &path,
+                "the line is not a pin of a backup; `import` takes lists of CIDs",
+            ));
         }
     }
     Ok(match link {

@@ -56,14 +56,14 @@ pub(crate) struct ExportArgs {
 /// Flags for a backup with content.
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 pub(crate) struct ExportFlags {
-    /// Save only the pins with these CIDs or names [default: all pins, websites, names, rules and tokens]
+    /// Save only the pins with these CIDs or names; a selection needs --content [default: all pins, websites, names, rules and tokens]
     cids: Vec<String>,
     #[command(flatten)]
     conditions: ConditionFlags,
     /// Limit the size of each archive [default: 256MB]
     #[arg(long, value_name = "SIZE", value_parser = archive_size)]
     archive_size: Option<u64>,
-    /// Hash the whole directory instead, without contacting the cluster
+    /// Hash an existing backup instead, without contacting the cluster
     #[arg(long, conflicts_with_all = ["cids", "ConditionFlags", "archive_size"])]
     pub(super) check: bool,
     /// Hash the earlier archives too, and replace the damaged ones

@@ -123,7 +123,7 @@ impl Text for FolderTable {
     fn table(&self, width: usize) -> Option<String> {
         let has_tenants = self.0.iter().any(|folder| folder.tenant.is_some());
         let columns: &[Column] = &[
-            ("NAME", Align::Left, &[(4, 4)]),
+            ("NAME", Align::Name, &[(4, 4)]),
             (
                 "TENANT",
                 Align::Left,

@@ -19,7 +19,7 @@ use ipfs_cluster_protocol::{
     api::{
         add::AddParams,
         copies::CopiesGoal,
-        pin::PinOptions,
+        pin::{Pin, PinOptions},
         site::{
             PREVIEW_LIFETIME, PreviewInfo, SetSiteRequest, SiteInfo, VERSION_PAGE_MAX, VersionInfo,
             parse_host, parse_preview_lifetime, parse_preview_name, split_name,
@@ -37,6 +37,7 @@ pub(super) use self::text::marked_target;
 use self::text::{SiteTable, VersionTable, print_problems};
 use super::{
     CommandContext,
+    claims::weaker_options,
     flags::optional_duration,
     ignore::IgnoreRules,
     tree::{UploadTree, WalkOptions, note_omitted},
@@ -388,8 +389,21 @@ impl CommandContext {
         eprintln!("uploaded {} as {root}", format_size(tree.bytes));
         let Some(name) = &args.preview else {
             let target = format!("/ipfs/{root}");
+            let former = self.live_pin(&host).await.filter(|_| args.replication == 0);
             let site = self.switch_site(&host, target, &args.switch).await?;
             self.confirm_pin(&host, root, &args.switch).await?;
+            if let Some(former) = former
+                && let Ok(pin) = self
+                    .client
+                    .allocation_with(root, Consistency::Linearizable)
+                    .await
+                && let Some(weaker) = weaker_options(&pin, &former)
+            {
+                eprintln!(
+                    "warning: compared with the former version, the new one has {}; change that with `ipfs-cluster-ctl pin set {root}`, and add --replication to later deployments",
+                    printable(&weaker)
+                );
+            }
             return self.print_switch(&site);
         };
         let preview = self.switch_preview(&host, name, root, args).await?;
@@ -400,6 +414,12 @@ impl CommandContext {
         );
         print_problems(&preview.host, &preview.health);
         self.encoding.print(&preview)
+    }
+
+    /// Returns the pin that a site serves. It only serves a warning, so errors are ignored.
+    async fn live_pin(&self, host: &str) -> Option<Pin> {
+        let root = target_root(&self.client.site(host).await.ok()?.target)?;
+        self.client.allocation(root).await.ok()
     }
 
     /// Fails if a forced switch has found no upload to take over, as after the refusal of the same content.

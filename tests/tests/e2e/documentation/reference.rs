@@ -119,7 +119,8 @@ impl Help {
                 help.commands.extend(is_command.then(|| name.to_owned()));
             } else if indent <= 6 {
                 let (flag, text) = content.split_once("  ").unwrap_or((content, ""));
-                help.flags.push((flag.to_owned(), escape(text.trim())));
+                help.flags
+                    .push((flag.replace('|', "\\|"), escape(text.trim())));
             } else {
                 let text = &mut help.flags.last_mut().unwrap().1;
                 // The first paragraph has no period.
@@ -174,6 +175,7 @@ fn reference_of_commands_matches_the_help() {
     for (page, program) in [
         ("commands.md", binary::ctl()),
         ("service-commands.md", binary::service()),
+        ("simulator-commands.md", binary::simulator()),
     ] {
         let mut text = format!(
             "# Commands of `{}`\n",

@@ -32,6 +32,7 @@ use super::{Export, exports::is_unfinished};
 use crate::{
     cmd::{
         CommandContext, parse_link,
+        pin_names::refuse_name,
         selection::{name_conditions, parse_pair},
         status::progress_bar,
     },
@@ -287,7 +288,8 @@ impl OnlyFlags {
         let (conditions, mut cids) = (self.conditions()?, HashSet::<Cid>::new());
         for text in &self.only {
             // In the cluster, a name can stand for other content than in the backup.
-            parse_link(text).map_err(|error| error.with_hint("select a name with --only-name"))?;
+            refuse_name(text, "select a name with --only-name")?;
+            parse_link(text)?;
             cids.insert(context.cid(text).await?);
         }
         let wanted = Wanted {
