@@ -74,13 +74,13 @@ pub(crate) struct BackupArgs {
     #[arg(long)]
     records: Option<PathBuf>,
     /// Write only the websites to this file [default: FILE.sites]
-    #[arg(long)]
+    #[arg(long, conflicts_with = "check")]
     sites: Option<PathBuf>,
     /// Write only the IPNS names and their encrypted keys to this file [default: FILE.names]
-    #[arg(long)]
+    #[arg(long, conflicts_with = "check")]
     names: Option<PathBuf>,
     /// Write only the denylist of the cluster to this file [default: FILE.deny]
-    #[arg(long)]
+    #[arg(long, conflicts_with = "check")]
     deny: Option<PathBuf>,
 }
 
@@ -237,11 +237,24 @@ fn whole_backup(file: &Path) -> Option<PathBuf> {
     (SUFFIXES.contains(&&*suffix) && pins.is_file()).then_some(pins)
 }
 
+/// Returns whether a path is a file outside of a backup with content, and no further part of a backup.
+fn is_list_of_its_own(path: &Path) -> bool {
+    let list = place_of_backup(path);
+    list.is_file()
+        && whole_backup(&list).is_none()
+        && list.parent().and_then(export_of_backup).is_none()
+}
+
 impl CommandContext {
     pub(super) async fn backup(&self, args: BackupArgs) -> Result<ExitReason, CommandError> {
-        let named = whole_backup(&args.file).unwrap_or_else(|| args.file.clone());
-        if args.export.check && named.is_file() {
-            return self.check_list_backup(&named);
+        if args.export.check
+            && let Err(error) = args.file.metadata()
+        {
+            let text = format!("{}: {error}", args.file.display());
+            return Err(CommandError::local("checking the backup", text));
+        }
+        if args.export.check && !args.content && is_list_of_its_own(&args.file) {
+            return self.check_list_backup(&place_of_backup(&args.file), args.records.as_deref());
         }
         if args.content || args.export.check {
             return self.export(&args.file, &args.export).await;

@@ -220,25 +220,26 @@ impl CommandContext {
         text: &str,
         hint: Option<String>,
     ) -> Result<String, CommandError> {
-        match parse_target(text) {
-            Err(invalid) => match self.cid_of_name(text).await? {
-                Some(cid) => Ok(format!("/ipfs/{cid}")),
-                // A directory of this machine is more likely meant than a path in a pin with its name.
-                None if hint.is_some() => {
-                    Err(CommandError::local("parsing target", invalid).with_next_step(hint))
-                }
-                None => match self.named_path(text).await? {
-                    Some(content) => parse_target(&content.path)
-                        .map_err(|e| CommandError::local("parsing target", e)),
-                    None => Err(unknown_name(
-                        text,
-                        CommandError::local("parsing target", invalid),
-                        "pin",
-                        "pin ls",
-                    )),
-                },
+        let failed = |cause| CommandError::local("parsing target", cause);
+        let invalid = match parse_target(text) {
+            Ok(target) => return Ok(target),
+            Err(invalid) => failed(invalid),
+        };
+        if hint.is_none() && !text.contains('/') {
+            return parse_target(&self.link(text).await?.to_string()).map_err(failed);
+        }
+        match self.cid_of_name(text).await? {
+            Some(cid) => Ok(format!("/ipfs/{cid}")),
+            // A directory of this machine is more likely meant than a path in a pin with its name.
+            None if hint.is_some() => Err(failed(format!(
+                "{} is a directory of this machine",
+                printable(text)
+            ))
+            .with_next_step(hint)),
+            None => match self.named_path(text).await? {
+                Some(content) => parse_target(&content.path).map_err(failed),
+                None => Err(invalid),
             },
-            Ok(target) => Ok(target),
         }
     }
 
@@ -323,7 +324,7 @@ impl CommandContext {
                 "{other}; with `status` and `verify`, --name NAME selects all pins that `pin ls` shows under this name"
             ),
             false => format!(
-                "to remove it, run `ipfs-cluster-ctl folder rm NAME[@VERSION]` or `site rm NAME`; for other commands, {other}"
+                "{other}; to remove it, run `ipfs-cluster-ctl folder rm NAME[@VERSION]` or `site rm NAME`"
             ),
         };
         CommandError::local("selecting the pin", text).with_hint(hint)

@@ -113,6 +113,8 @@ fn sites_and_names_take_versions_and_paths() {
         run(peer, 0, "key gen blog");
         run(peer, 0, "name publish --key blog docs@1");
         assert_prints(peer, 0, "name ls", &[root.trim()]);
+        run(peer, 0, &format!("pin add --name other {}", root.trim()));
+        assert_prints(peer, 1, "site set a.test docs", &["which has versions"]);
         run(peer, 0, "site set a.test docs@1/www");
         assert_prints(peer, 0, "site ls", &[&format!("{}/www", root.trim())]);
         assert_prints(
@@ -180,6 +182,45 @@ fn limit_lists_the_newest_pins_of_any_pattern() {
 }
 
 #[test]
+fn wait_for_a_missing_peer_names_the_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    let host = format!("/unix{}/missing", dir.path().display());
+    let ready =
+        |flags: &[&str]| binary::run_ctl(&host, &[&["health", "ready", "--wait"], flags].concat());
+    let (code, _, notes) = ready(&["--wait-timeout", "1ms"]);
+    assert!(code == 62 && notes.starts_with("waiting: "), "{notes}");
+    assert_eq!(
+        [ready(&["1ms"]).0, ready(&["1s", "--wait-timeout", "1s"]).0],
+        [1, 1]
+    );
+}
+
+#[test]
+fn import_of_a_backup_names_what_it_leaves_to_restore() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        fs::write(dir.path().join("file"), "text").unwrap();
+        let list = peer.dir.join("list").display().to_string();
+        run(peer, 0, "tenant create acme");
+        run(
+            peer,
+            0,
+            &format!("--tenant acme folder save {} docs", dir.path().display()),
+        );
+        run(peer, 0, &format!("backup {list}"));
+        let import = format!("import --dry-run {list}");
+        assert_prints(peer, 0, &import, &["1 missing", "keeps the owners"]);
+        assert_prints(
+            peer,
+            4,
+            &format!("--tenant acme {import}"),
+            &["are unchecked"],
+        );
+    });
+}
+
+#[test]
 fn check_finds_a_changed_list_of_pins() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
@@ -194,10 +235,26 @@ fn check_finds_a_changed_list_of_pins() {
             &check,
             &["1 pin", "is unchanged", "has no content"],
         );
+        assert_prints(peer, 1, &format!("{check} --records missing"), &["missing"]);
         fs::write(&list, "").unwrap();
         assert_prints(peer, 4, &check, &["it has 0 pins, and the backup had 1"]);
         fs::remove_file(format!("{list}.records")).unwrap();
         assert_prints(peer, 1, &check, &["has no file of records"]);
+        // The list of a backup with content says nothing about that content.
+        let copy = peer.dir.join("copy");
+        run(peer, 0, &format!("backup --content {}", copy.display()));
+        let part = fs::read_dir(copy.join("backups"))
+            .unwrap()
+            .next()
+            .unwrap()
+            .unwrap()
+            .path();
+        let (_, report, _) = peer.ctl(&[
+            "backup",
+            "--check",
+            part.join("pins.ndjson").to_str().unwrap(),
+        ]);
+        assert!(!report.contains("is unchanged"), "{report}");
     });
 }
 

@@ -25,9 +25,10 @@ struct ListReport {
 impl Text for ListReport {
     fn text(&self) -> String {
         let (pins, index) = (counted(self.pins, "pin"), self.index);
+        let records = counted(self.records as u64, "readable record");
         match self.is_unchanged {
             true => format!(
-                "The list of {pins} as of index {index} is unchanged. This backup has no content.\n"
+                "The list of {pins} as of index {index} is unchanged.\nThe backup has no content, and {records} without a hash to check.\n"
             ),
             false => "The list of pins differs from the one that was saved.\n".to_owned(),
         }
@@ -35,11 +36,15 @@ impl Text for ListReport {
 }
 
 impl CommandContext {
-    pub(super) fn check_list_backup(&self, list: &Path) -> Result<ExitReason, CommandError> {
-        let Some(path) = records::FILE.existing(None, list) else {
+    pub(super) fn check_list_backup(
+        &self,
+        list: &Path,
+        records: Option<&Path>,
+    ) -> Result<ExitReason, CommandError> {
+        let Some(path) = records::FILE.existing(records, list) else {
             let text = format!("{} has no file of records with its hash", list.display());
             return Err(CommandError::local("checking the backup", text).with_hint(
-                "name the directory of a backup with content, or keep FILE.records next to a list of pins",
+                "name the directory of a backup with content, or the records of a list of pins with --records",
             ));
         };
         let (backup, _) = records::read_records(&path)?;

@@ -73,5 +73,19 @@ pub(super) async fn compare_backup(
         );
         account.add_gap(unread, problem, "use a complete copy of the backup");
     }
-    compare_records(client, &backup, pins, account).await
+    let restore = format!("`ipfs-cluster-ctl restore {}`", shell_word(pins.display()));
+    if backup.records.is_empty() {
+        return Ok(());
+    }
+    eprintln!(
+        "note: `import` makes each pin of this backup your own, so one that only a folder, a site, a name or a tenant keeps counts as missing; {restore} keeps the owners"
+    );
+    match compare_records(client, &backup, pins, account).await {
+        Err(CommandError::Request(error)) if error.status() == 403 => {
+            let problem = format!("the records of {} are unchecked", pins.display());
+            account.add_gap(0, problem, format!("with the scope admin, run {restore}"));
+            Ok(())
+        }
+        compared => compared,
+    }
 }

@@ -398,9 +398,11 @@ impl CommandContext {
                     .allocation_with(root, Consistency::Linearizable)
                     .await
                 && let Some(weaker) = weaker_options(&pin, &former)
+                // The operator decides on the copies of a tenant.
+                && !self.is_tenant().await
             {
                 eprintln!(
-                    "warning: compared with the former version, the new one has {}; change that with `ipfs-cluster-ctl pin set {root}`, and add --replication to later deployments",
+                    "warning: the new version has {}, because a deployment inherits no options; restore them with --replication or --on of `ipfs-cluster-ctl pin set {root}`",
                     printable(&weaker)
                 );
             }

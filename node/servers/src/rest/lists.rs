@@ -32,6 +32,8 @@ struct ListRequest {
     /// Requested page, or `None` for all pins.
     page: Option<PageRequest>,
     details: bool,
+    /// Whether the client has asked for the order of the age, which then also applies to a name prefix.
+    is_by_age: bool,
 }
 
 impl ListRequest {
@@ -50,13 +52,15 @@ impl ListRequest {
         let mut conditions = PinConditions::from_query(query).map_err(ApiError::bad_request)?;
         let checked = request.cluster.check_conditions(&conditions);
         checked.map_err(|e| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, e.to_string()))?;
-        let order = match (&page, query.get("order"), query.get("cid-prefix")) {
-            (None, "", "") | (Some(_), "oldest", _) => PinOrder::OldestFirst,
+        let (order, is_by_age) = match (&page, query.get("order"), query.get("cid-prefix")) {
+            (None, "", "") => (PinOrder::OldestFirst, false),
             (None, ..) => return Err(ApiError::bad_request("order and cid-prefix require limit")),
-            (Some(_), "" | "newest", _) => PinOrder::NewestFirst,
+            (Some(_), "", _) => (PinOrder::NewestFirst, false),
+            (Some(_), "newest", _) => (PinOrder::NewestFirst, true),
+            (Some(_), "oldest", _) => (PinOrder::OldestFirst, true),
             (Some(_), "name", _) => {
                 conditions.name_prefix.get_or_insert_default();
-                PinOrder::NewestFirst
+                (PinOrder::NewestFirst, false)
             }
             _ => {
                 return Err(ApiError::bad_request(
@@ -76,21 +80,18 @@ impl ListRequest {
             list,
             page,
             details,
+            is_by_age,
         })
     }
-}
 
-/// Returns the position at which a page starts.
-fn start(
-    request: &ApiRequest,
-    list: &PinList,
-    page: &PageRequest,
-) -> Result<ListPosition, ApiError> {
-    let position = match request.query.get("order") {
-        "newest" | "oldest" => list.position_by_age(page.position.as_deref()),
-        _ => list.position(page.position.as_deref()),
-    };
-    position.map_err(ApiError::bad_request)
+    /// Returns the position at which a page starts.
+    fn start(&self, page: &PageRequest) -> Result<ListPosition, ApiError> {
+        let position = match self.is_by_age {
+            true => self.list.position_by_age(page.position.as_deref()),
+            false => self.list.position(page.position.as_deref()),
+        };
+        position.map_err(ApiError::bad_request)
+    }
 }
 
 pub(super) fn wants_details(request: &ApiRequest) -> Result<bool, ApiError> {
@@ -103,13 +104,10 @@ pub(super) async fn statuses(
     request: &ApiRequest,
     filter: StatusFilter,
 ) -> Result<Response, ApiError> {
-    let ListRequest {
-        list,
-        page,
-        details,
-    } = ListRequest::new(request, PinTypeFilter::ALL, filter)?;
+    let asked = ListRequest::new(request, PinTypeFilter::ALL, filter)?;
+    let (list, details) = (asked.list.clone(), asked.details);
     let cluster = &request.cluster;
-    let Some(page) = page else {
+    let Some(page) = &asked.page else {
         let pins = cluster.selected_statuses(list, details);
         return Ok(with_cursor(response::json_lines(pins).await, ""));
     };
@@ -117,11 +115,11 @@ pub(super) async fn statuses(
     if !prefix.is_empty() {
         let found =
             cluster.status_page_by_cid((&list, prefix), details, page.position.clone(), page.limit);
-        return Ok(page_response(found.await?, &page).await);
+        return Ok(page_response(found.await?, page).await);
     }
-    let from = start(request, &list, &page)?;
+    let from = asked.start(page)?;
     let found = cluster.status_list_page(&list, details, from, page.limit);
-    Ok(page_response(found.await?, &page).await)
+    Ok(page_response(found.await?, page).await)
 }
 
 /// Lists the selected pins.
@@ -132,23 +130,20 @@ pub(super) async fn allocations(
     if !request.query.get("cid-prefix").is_empty() {
         return Err(ApiError::bad_request("only /pins supports cid-prefix"));
     }
-    let ListRequest {
-        list,
-        page,
-        details,
-    } = ListRequest::new(request, types, StatusFilter::ALL)?;
+    let asked = ListRequest::new(request, types, StatusFilter::ALL)?;
+    let (list, details) = (asked.list.clone(), asked.details);
     let (cluster, show) = (&request.cluster, move |pin| SizedPin::new(&pin, details));
-    let Some(page) = page else {
+    let Some(page) = &asked.page else {
         let pins = cluster.selected_allocations(list).map_ok(show);
         return Ok(with_cursor(response::json_lines(pins.boxed()).await, ""));
     };
-    let from = start(request, &list, &page)?;
+    let from = asked.start(page)?;
     let found = cluster.allocations_page(&list, from, page.limit).await?;
     let found = ListPage {
         items: Vec::from_iter(found.items.into_iter().map(show)),
         next: found.next,
     };
-    Ok(page_response(found, &page).await)
+    Ok(page_response(found, page).await)
 }
 
 /// Lists the claims on a CID: one page, or all of them.

@@ -125,6 +125,10 @@ impl PinList {
             let key = query::position_after_name(&pin.spec.name, pin.seq);
             return Some(ListPosition::Name(Some(key)));
         }
+        self.position_by_age_after(pin)
+    }
+
+    fn position_by_age_after(&self, pin: &Pin) -> Option<ListPosition> {
         self.order.position_after(pin.seq).map(ListPosition::Pin)
     }
 
@@ -523,10 +527,13 @@ impl Cluster {
                 .await;
         }
         let mut items = Vec::new();
-        let Some(mut search) = self.search((list, cid_prefix), status_view).await? else {
+        let is_by_age = matches!(from, ListPosition::Pin(_));
+        let Some(mut search) = self
+            .search((list, cid_prefix), is_by_age, status_view)
+            .await?
+        else {
             return Ok(ListPage { items, next: None });
         };
-        let is_by_age = matches!(from, ListPosition::Pin(_));
         let mut next = Some(from);
         let mut positions = Vec::new();
         let mut examined = 0;
@@ -542,7 +549,7 @@ impl Cluster {
             search = returned;
             for pin in found.pins {
                 let after = match cid_prefix {
-                    "" if is_by_age => list.order.position_after(pin.seq).map(ListPosition::Pin),
+                    "" if is_by_age => list.position_by_age_after(&pin),
                     "" => list.position_after(&pin),
                     _ => Some(ListPosition::Name(Some(
                         [pin.spec.cid.to_bytes(), vec![0]].concat(),
@@ -571,6 +578,7 @@ impl Cluster {
     async fn search(
         &self,
         (list, cid_prefix): (&Arc<PinList>, &str),
+        is_by_age: bool,
         status_view: Arc<StatusView>,
     ) -> Result<Option<Search>, ClusterError> {
         let holder = match &list.conditions.peer {
@@ -584,7 +592,13 @@ impl Cluster {
                 Some(member.number)
             }
         };
-        let terms = match &list.conditions.name_contains {
+        // The index of the names has another order.
+        let prefix = list
+            .conditions
+            .name_prefix
+            .as_ref()
+            .filter(|_| is_by_age && list.is_in_name_order());
+        let terms = match list.conditions.name_contains.as_ref().or(prefix) {
             Some(part) if self.update_search_index().await? => {
                 Some(WantedTerms::new(part, &BTreeMap::new()))
             }
