@@ -116,7 +116,7 @@ pub(crate) enum Lost {
     },
 }
 
-/// Answers to the questions of an operator.
+/// Outages and losses of a run.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) writes: Availability,

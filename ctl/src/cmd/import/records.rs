@@ -73,10 +73,10 @@ pub(super) async fn compare_backup(
         );
         account.add_gap(unread, problem, "use a complete copy of the backup");
     }
-    let restore = format!("`ipfs-cluster-ctl restore {}`", shell_word(pins.display()));
     if backup.records.is_empty() {
         return Ok(());
     }
+    let restore = format!("`ipfs-cluster-ctl restore {}`", shell_word(pins.display()));
     eprintln!(
         "note: `import` makes each pin of this backup your own, so one that only a folder, a site, a name or a tenant keeps counts as missing; {restore} keeps the owners"
     );
