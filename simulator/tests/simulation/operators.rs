@@ -118,7 +118,7 @@ fn each_command_prints_json() {
     );
     assert_eq!(only("replay no-faults --for 1s")["equal"], true);
     assert_eq!(only("explore no-faults --for 1s --seeds 0..1")["failed"], 0);
-    assert!(only("show random --seed 3")["faults"].is_array());
+    assert!(only("show random --seed 3")["fault"].is_array());
     for (command, name) in [
         ("show", "lost-quorum"),
         ("show --bugs", "read-without-wait"),
