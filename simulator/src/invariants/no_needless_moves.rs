@@ -39,6 +39,7 @@ pub(super) struct NoNeedlessMoves {
     pins: BTreeMap<PinSeq, Pin>,
     /// Time of the last request for a claim on each shared CID.
     claimed_at: BTreeMap<Cid, Micros>,
+    marked_down: BTreeSet<(LogIndex, PeerId)>,
     broken_stores: BTreeSet<PeerId>,
     failing: BTreeSet<PinSeq>,
 }
@@ -57,8 +58,8 @@ impl NoNeedlessMoves {
         self.rev = rev;
         let last_index = std::mem::replace(&mut self.index, view.state_header.index);
         let went_down = |peer: &PeerId| {
-            let mut marked = view.marked_down.iter();
-            marked.any(|(index, down)| down == peer && *index > last_index)
+            let mut since = self.marked_down.iter().filter(|(_, down)| down == peer);
+            since.any(|(index, _)| last_index < *index && *index <= view.state_header.index)
         };
         let members = view.members.iter().map(|m| (m.peer.clone(), m.clone()));
         let members: BTreeMap<PeerId, Member> = members.collect();
@@ -123,6 +124,10 @@ impl Invariant for NoNeedlessMoves {
             }
             Observation::StoreBroken(peer) => {
                 self.broken_stores.insert(peer.clone());
+                Ok(())
+            }
+            Observation::MarkedDown(marked) => {
+                self.marked_down.extend(marked.iter().cloned());
                 Ok(())
             }
             Observation::PinsFailing(seqs) => {
@@ -190,13 +195,12 @@ mod tests {
                 view.state_header.index = LogIndex(rev);
                 view.members = members(3);
                 view.pins = vec![pin];
-                let marked = [(LogIndex(2), peer(1)), (LogIndex(2), peer(2))];
-                view.marked_down
-                    .extend(marked.into_iter().filter(|_| rev > 1));
             })
         };
         let mut invariant = NoNeedlessMoves::default();
         assert_eq!(invariant.check(&view(1, 1)), Ok(()));
+        let marked = Observation::MarkedDown(vec![(LogIndex(2), peer(1)), (LogIndex(2), peer(2))]);
+        assert_eq!(invariant.check(&marked), Ok(()));
         assert_eq!(invariant.check(&view(4, 2)), Ok(()));
         assert!(invariant.check(&view(5, 3)).is_err());
     }

@@ -118,7 +118,8 @@ pub(crate) enum Lost {
 
 /// Outages and losses of a run.
 #[derive(Debug)]
-pub(crate) struct Outcome {
+#[non_exhaustive]
+pub struct Outcome {
     pub(crate) writes: Availability,
     pub(crate) reads: Availability,
     pub(crate) lost: Lost,
