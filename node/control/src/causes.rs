@@ -14,7 +14,10 @@ use ipfs_cluster_protocol::{
         failure::PinFailure,
         steps::{Unplaced, make_room},
     },
+    claim::Owner,
     id::Epoch,
+    pin::{Pin, PinType},
+    state::{StateRead, StoreError, query},
     units::{format_size, format_span},
 };
 
@@ -177,14 +180,50 @@ pub(crate) fn place_stuck_pins() -> String {
     format!("{step}; list the pins: ipfs-cluster-ctl repair status")
 }
 
+/// Kind of a pin, which decides how its content comes back.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum PinKind {
+    #[default]
+    Plain,
+    /// Part of sharded content.
+    Sharded,
+    /// Pin that only previews keep. A restore omits it.
+    Preview,
+}
+
+impl PinKind {
+    pub(crate) fn of(state: &dyn StateRead, pin: Option<&Pin>) -> Result<Self, StoreError> {
+        if pin.is_some_and(|pin| pin.spec.pin_type != PinType::Data) {
+            return Ok(Self::Sharded);
+        }
+        let Some(claims) = pin.and_then(|pin| pin.claims.as_ref()) else {
+            return Ok(Self::Plain);
+        };
+        let mut previews = 0;
+        for owner in &claims.owners {
+            if let Owner::Version(host, _) = owner {
+                let site = query::site(state, host)?;
+                previews += u64::from(site.is_some_and(|site| site.preview.is_some()));
+            }
+        }
+        Ok(match previews == claims.count {
+            true => Self::Preview,
+            false => Self::Plain,
+        })
+    }
+}
+
 /// Returns the next step if no peer has the content of a pin any more.
-pub(crate) fn restore_content(is_sharded: bool) -> Step {
-    let upload = match is_sharded {
-        true => {
+pub(crate) fn restore_content(kind: PinKind) -> Step {
+    let upload = match kind {
+        PinKind::Preview => {
+            "deploy the preview again, or remove it: ipfs-cluster-ctl site rm HOST --preview NAME"
+        }
+        PinKind::Sharded => {
             "repeat the upload to /add?shard=true with the same parameters; ipfs-cluster-ctl \
              add makes no shards"
         }
-        false => {
+        PinKind::Plain => {
             "restore a backup with content, repeat a `folder save` with `--read-all`, or add the original again with the same options: ipfs-cluster-ctl add FILE"
         }
     };

@@ -10,7 +10,7 @@ use ipfs_cluster_tests::{
     Cluster, Peer, Setup, blocks, corrupt::flip_stored_bit, http, random_bytes, stubs, wait_until,
 };
 
-use crate::{add, cat, get, id, run_test, single_peer};
+use crate::{add, cat, get, id, owners::run, run_test, single_peer};
 
 /// Time limit for the detection of a problem.
 const DETECTION: Duration = Duration::from_secs(60);
@@ -55,6 +55,37 @@ fn damaged_last_copy_is_critical_until_added_again() {
         assert_eq!(add(&cluster.peers[0], "name=thesis", &bytes).await, cid);
         cluster.wait_for_status(0, &cid, "pinned", 1).await;
         overview_with(&cluster.peers[0], "Status: OK").await;
+    });
+}
+
+#[test]
+fn lost_preview_is_not_left_to_a_restore() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        fs::write(dir.path().join("index.html"), "draft").unwrap();
+        run(peer, 0, "site set a.test /ipns/b.test");
+        let deploy = format!(
+            "site deploy --preview draft {} a.test",
+            dir.path().display()
+        );
+        run(peer, 0, &deploy);
+        let cid = run(peer, 0, "pin ls -q");
+        cluster.wait_for_status(0, cid.trim(), "pinned", 1).await;
+        cluster.peers[0].stop().await;
+        fs::remove_dir_all(blocks::ipfs_dir(&cluster.peers[0].dir).join("packs")).unwrap();
+        cluster.restart(0).await;
+        let peer = &cluster.peers[0];
+        let overview = overview_with(peer, "1 pin has lost all copies").await;
+        for text in [
+            overview,
+            run(peer, 0, &format!("pin explain {}", cid.trim())),
+        ] {
+            assert!(text.contains("site rm HOST --preview NAME"), "{text}");
+            assert!(!text.contains("restore a backup"), "{text}");
+        }
+        run(peer, 0, "site rm a.test --preview draft");
+        assert_eq!(run(peer, 0, "pin ls -q"), "");
     });
 }
 

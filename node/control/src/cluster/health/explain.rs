@@ -36,6 +36,7 @@ use tokio::time::{Instant, timeout_at};
 use self::cause::{Facts, HolderFacts, RepairFacts};
 use super::hints::{limit_hint, rule_hint};
 use crate::{
+    causes::PinKind,
     cluster::{Cluster, ClusterError, pins::status::StatusView},
     monitor::Storage,
     status::StatusTables,
@@ -112,11 +113,12 @@ impl Cluster {
         let view = self.status_view(false).await?;
         let deadline = Instant::now() + PEERS_TIMEOUT;
         let read = move |state: &dyn StateRead| {
-            let header = StateHeader::load(state)?;
+            let paused_until = StateHeader::load(state)?.repair_paused_until;
             let pin = query::pin_by_cid(state, &cid)?;
-            Ok((pin, query::members(state)?, header.repair_paused_until))
+            let kind = PinKind::of(state, pin.as_ref())?;
+            Ok((pin, kind, query::members(state)?, paused_until))
         };
-        let (pin, members, paused_until) = self.read_state(read).await?;
+        let (pin, kind, members, paused_until) = self.read_state(read).await?;
         let is_holder = |m: &Member| pin.iter().any(|pin| pin.is_held_by(&m.peer));
         let (holding, others): (Vec<_>, Vec<_>) = members.iter().cloned().partition(is_holder);
         let (now, all) = (wall_clock(), self.0.leader.candidates().await?);
@@ -133,6 +135,7 @@ impl Cluster {
         }
         let (has_lost_holder, was_lost) = self.losses(pin.as_ref(), &view);
         let has_leader = self.has_leader();
+        let doubted_holder = |pin| view.doubted_holder(pin, &self.0.tables);
         let facts = Facts {
             cid,
             now,
@@ -141,10 +144,8 @@ impl Cluster {
             voters: self.voters(&members, has_leader),
             has_leader,
             was_lost,
-            doubted: pin
-                .as_ref()
-                .and_then(|pin| view.doubted_holder(pin, &self.0.tables)),
-            is_sharded: pin.iter().any(|pin| pin.spec.pin_type != PinType::Data),
+            doubted: pin.as_ref().and_then(doubted_holder),
+            kind,
             limit_hint: limit_hint(&self.0.monitor, &blocked(&candidates), &members),
             holders,
             candidates: labeled(&candidates),

@@ -25,9 +25,9 @@ use ipfs_cluster_protocol::{
         time::Time,
     },
     command::Maintenance,
-    id::{PeerId, PinSeq, Rev},
+    id::{Cid, PeerId, PinSeq, Rev},
     limits::PAGE_MAX,
-    pin::{PinPhase, PinSpec, PinType},
+    pin::PinPhase,
     placement::Availability,
     rpc::{RpcRequest, RpcResponse},
     state::{Member, StateHeader, StateRead, query},
@@ -45,6 +45,7 @@ use super::{
     problems::{MemberSituation, ProblemLog, Situation},
 };
 use crate::{
+    causes::PinKind,
     cluster::{Cluster, ClusterError, entries_left},
     monitor::StoreFault,
     status::ReplicaIndex,
@@ -456,7 +457,7 @@ impl Cluster {
         let (counted, counts) = (self.0.replica_counter.version(), self.0.replicas.counts());
         let (unconfirmed_pins, pins_below_minimum) =
             observer.lasting_pins(&self.0.replicas, started);
-        let lost = self.first_lost_pins().await;
+        let (lost_pins, lost_kinds) = self.first_lost_pins().await.into_iter().unzip();
         let (now, clocks) = (wall_clock(), self.0.monitor.clock_deviations_ms());
         let observed = |member| (member, self.member_situation(member, quorum, &clocks, now));
         let members: Vec<_> = stored.members.iter().map(observed).collect();
@@ -482,8 +483,8 @@ impl Cluster {
             voters,
             members: members.into_iter().map(|(_, found)| found).collect(),
             pins: stored.pins,
-            lost_shards: count_shards(&lost),
-            lost_pins: lost.into_iter().map(|spec| (spec.name, spec.cid)).collect(),
+            lost_pins,
+            lost_kinds,
             unconfirmed_pins,
             pins_below_minimum,
             pin_error: self.last_pin_error(),
@@ -652,16 +653,21 @@ impl Cluster {
         }
     }
 
-    /// Returns the options of the first lost pins.
-    async fn first_lost_pins(&self) -> Vec<PinSpec> {
+    /// Returns the names and CIDs of the first lost pins, with their kinds.
+    async fn first_lost_pins(&self) -> Vec<((String, Cid), PinKind)> {
         let seqs = self.0.replicas.lost_pins(PinSeq(0), NAMED_PINS_MAX);
         if seqs.is_empty() {
             return Vec::new();
         }
-        let read = self.read_state(move |state| query::live_pins(state, &seqs));
+        let read = self.read_state(move |state| {
+            let pins = query::live_pins(state, &seqs)?.into_iter();
+            pins.map(|pin| {
+                PinKind::of(state, Some(&pin)).map(|kind| ((pin.spec.name, pin.spec.cid), kind))
+            })
+            .collect()
+        });
         let pins = timeout(LEADER_TIMEOUT, read).await;
-        let pins = pins.ok().and_then(Result::ok).into_iter().flatten();
-        pins.map(|pin| pin.spec).collect()
+        pins.ok().and_then(Result::ok).unwrap_or_default()
     }
 
     /// Returns the latest error among some of those failing pins that the problem describes.
@@ -690,12 +696,6 @@ impl Cluster {
             errors.map(|info| PinFailure::parse(&info.error)).collect()
         })
     }
-}
-
-fn count_shards(pins: &[PinSpec]) -> usize {
-    pins.iter()
-        .filter(|it| it.pin_type != PinType::Data)
-        .count()
 }
 
 fn peer_states(member: &Member, found: &MemberSituation, now: Timestamp) -> Vec<PeerState> {

@@ -25,7 +25,7 @@ use ipfs_cluster_protocol::{
 };
 
 use crate::{
-    causes::{self, Cause, Finding, Step},
+    causes::{self, Cause, Finding, PinKind, Step},
     cluster::ClusterError,
     monitor::{CLOCK_OFFSET_MAX_MS, CertificateProblem, PeerReport, Storage, StoreFault},
     status::replicas::ReplicaCounts,
@@ -54,8 +54,8 @@ pub(super) struct Situation {
     pub(super) pins: u64,
     /// Names and CIDs of the first lost pins.
     pub(super) lost_pins: Vec<(String, Cid)>,
-    /// Number of these pins that are parts of sharded content.
-    pub(super) lost_shards: usize,
+    /// Kinds of these pins.
+    pub(super) lost_kinds: Vec<PinKind>,
     /// Number of pins whose holders are late with their first report of received content.
     pub(super) unconfirmed_pins: u64,
     /// Number of pins that are not new, and have had too few copies for some seconds.

@@ -13,7 +13,7 @@ use ipfs_cluster_protocol::{
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    causes::{Finding, list, restore_content},
+    causes::{Finding, PinKind, list, restore_content},
     cluster::{Cluster, ClusterError},
 };
 
@@ -43,7 +43,7 @@ impl Cluster {
                     "sharded content lacks pins of its shards: {}",
                     list(&cids, "and")
                 );
-                Finding::new(message, restore_content(true))
+                Finding::new(message, restore_content(PinKind::Sharded))
             });
             self.0.problems.set(ProblemCode::ShardsMissing, problem);
             if std::mem::replace(&mut before, found) == before && !roots.is_empty() {

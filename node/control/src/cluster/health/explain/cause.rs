@@ -18,7 +18,7 @@ use ipfs_cluster_protocol::{
 };
 
 use crate::{
-    causes::{self, Finding, LocalFault, NAMED_PEERS_MAX, Step, list},
+    causes::{self, Finding, LocalFault, NAMED_PEERS_MAX, PinKind, Step, list},
     cluster::health::problems::clock_time,
     monitor::Storage,
 };
@@ -43,8 +43,7 @@ pub(super) struct Facts {
     pub(super) was_lost: bool,
     /// Name of a holder whose copy is in doubt.
     pub(super) doubted: Option<String>,
-    /// Whether the pin is a part of sharded content.
-    pub(super) is_sharded: bool,
+    pub(super) kind: PinKind,
     /// Next step if the configuration of other peers leaves no space for the pin.
     pub(super) limit_hint: Option<String>,
     /// Peers that should store the content.
@@ -171,7 +170,7 @@ impl Facts {
         }
         let mut holders = self.holders.iter();
         let step = holders.find_map(|it| causes::step_for_failure(&it.failure(), &it.name));
-        let step = step.unwrap_or_else(|| causes::restore_content(self.is_sharded));
+        let step = step.unwrap_or_else(|| causes::restore_content(self.kind));
         let message = "all copies are lost: the cluster had the content, and no peer has it now";
         Some((PinCause::Lost, message.to_owned(), step))
     }
@@ -475,7 +474,8 @@ fn first_cause(facts: &Facts) -> Texts {
     of_pin.unwrap_or_else(|| match tally.class() {
         ReplicaClass::Replicated => {
             let replicas = tally.copies();
-            let (content, step) = match facts.is_sharded && rule != Holders::NoPeer {
+            let is_sharded = facts.kind == PinKind::Sharded;
+            let (content, step) = match is_sharded && rule != Holders::NoPeer {
                 true => (
                     "this part",
                     "for the whole content, run `pin explain` with its root",

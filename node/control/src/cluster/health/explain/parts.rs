@@ -11,7 +11,7 @@ use ipfs_cluster_protocol::{
 };
 
 use crate::{
-    causes::{CHECK_COPIES, Finding, UNASSIGNED_DAMAGE, restore_content, with_doubt},
+    causes::{CHECK_COPIES, Finding, PinKind, UNASSIGNED_DAMAGE, restore_content, with_doubt},
     cluster::{
         Cluster, ClusterError,
         pins::parts::{PartState, list_of_parts},
@@ -107,7 +107,7 @@ fn unknown(root: PinExplanation, reason: &str) -> PinExplanation {
 fn with_part(root: PinExplanation, mut part: PinExplanation) -> PinExplanation {
     if part.cause == PinCause::NotPinned {
         part.class = Some(ReplicaClass::Unavailable);
-        part.hint = restore_content(true).to_string();
+        part.hint = restore_content(PinKind::Sharded).to_string();
     }
     PinExplanation {
         message: format!("part {}: {}", part.cid, part.message),

@@ -7,7 +7,9 @@ use ipfs_cluster_protocol::{
 
 use super::{Detector, MemberSituation, pin_count};
 use crate::{
-    causes::{self, CONNECT_PROVIDER, Finding, LocalFault, Loss, NAMED_PEERS_MAX, REPAIR_BLOCKS},
+    causes::{
+        self, CONNECT_PROVIDER, Finding, LocalFault, Loss, NAMED_PEERS_MAX, PinKind, REPAIR_BLOCKS,
+    },
     cluster::health::overview::FAILING_PINS_EXAMINED,
     monitor::StoreFault,
     status::replicas::ReplicaCounts,
@@ -35,7 +37,7 @@ impl Detector<'_> {
                 lost,
                 state.text(),
                 &situation.lost_pins,
-                situation.lost_shards,
+                &situation.lost_kinds,
             );
             let mut steps = errors.iter().map(|errors| {
                 let mut errors = errors.iter();
@@ -154,7 +156,7 @@ fn pins_have(pins: u64) -> String {
 }
 
 /// Describes a number of lost pins by the names and CIDs of the first ones.
-fn lost_pins(pins: u64, state: &str, first: &[(String, Cid)], shards: usize) -> Finding {
+fn lost_pins(pins: u64, state: &str, first: &[(String, Cid)], kinds: &[PinKind]) -> Finding {
     let describe = |(name, cid): &(String, Cid)| {
         let printable = name.chars().filter(|c| !c.is_control());
         match printable.take(NAME_CHARS_MAX).collect::<String>().as_str() {
@@ -163,12 +165,17 @@ fn lost_pins(pins: u64, state: &str, first: &[(String, Cid)], shards: usize) -> 
         }
     };
     let mut named: Vec<String> = first.iter().map(describe).collect();
-    let mut hint = causes::restore_content(shards > 0);
+    let kind = kinds.first().copied().unwrap_or_default();
+    let mut hint = causes::restore_content(kind);
     let has_more = pins > named.len() as u64;
     named.extend(has_more.then(|| "…".to_owned()));
-    if has_more || (1..first.len()).contains(&shards) {
+    if has_more || kinds.iter().any(|other| *other != kind) {
+        let previews = match kinds.contains(&PinKind::Preview) {
+            true => "deploy previews again or remove them, ",
+            false => "",
+        };
         hint = format!(
-            "{REPAIR_BLOCKS}, {CONNECT_PROVIDER}, restore a backup with content, or list the pins to add them again: \
+            "{REPAIR_BLOCKS}, {CONNECT_PROVIDER}, restore a backup with content, {previews}or list the pins to add them again: \
              ipfs-cluster-ctl pin ls --replicas unavailable"
         )
         .into();

@@ -36,7 +36,7 @@ fn facts(statuses: [ReplicaStatus; 2]) -> Facts {
         has_leader: true,
         was_lost: false,
         doubted: None,
-        is_sharded: false,
+        kind: PinKind::Plain,
         limit_hint: None,
         holders: vec![holder(1, statuses[0]), holder(2, statuses[1])],
         candidates: vec![("peer3".to_owned(), None)],
