@@ -22,6 +22,7 @@ use ipfs_cluster_ctl::files::{
     export::{BACKUPS, MANIFEST, export_of_backup},
     partial_file::{PartialFile, with_suffix},
     pin_list::{ListError, ListWriter, Selection},
+    summary,
 };
 use ipfs_cluster_protocol::{
     api::backup::{RecordBackup, RestoreOptions},
@@ -41,7 +42,7 @@ use self::{
 };
 pub(super) use self::{
     links::place_of_backup,
-    records::{drop_unrestorable, hold_back_catalogs, read_records},
+    records::{drop_unrestorable, hold_back_catalogs, read_records, warn_of_other_records},
     unfinished::whole_restore,
 };
 use super::{
@@ -301,7 +302,7 @@ impl CommandContext {
             tenant: self.tenant.clone(),
         };
         let report = self.backup_pins(pins, &args).await?;
-        (records.summary.pins, records.summary.pins_sha256) = (report.pins, report.sha256);
+        summary::complete(&mut records, report.pins, report.sha256);
         records::write_backup(&records, &args)
     }
 

@@ -5,3 +5,4 @@ pub mod archives;
 pub mod export;
 pub mod partial_file;
 pub mod pin_list;
+pub mod summary;

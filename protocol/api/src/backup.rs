@@ -118,6 +118,16 @@ pub struct BackupSummary {
     /// SHA-256 of the file with the pins, in hex. The client adds it.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub pins_sha256: String,
+    /// Number of the records in the file. The client adds it since version 0.5.0.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub records: Option<u64>,
+    /// SHA-256 of these records in any order, in hex.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(skip)]
+    pub records_sha256: String,
     /// Tenant whose part the files have. The client adds it.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -135,6 +145,8 @@ impl BackupSummary {
             pins,
             is_latest,
             pins_sha256: String::new(),
+            records: None,
+            records_sha256: String::new(),
             tenant: None,
         }
     }

@@ -1,4 +1,4 @@
-//! `backup --check` of a backup without content: compares its list of pins with the hash in its records.
+//! `backup --check` of a backup without content: compares its pins and records with the hashes in its summary.
 
 use std::path::Path;
 
@@ -8,30 +8,67 @@ use super::records;
 use crate::{
     cmd::CommandContext,
     exit::{CommandError, ExitReason},
-    output::{Text, units::counted},
+    output::{Text, table::printable, units::counted},
 };
 
+/// Result for one file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Verdict {
+    Unchanged,
+    Changed,
+    Damaged,
+    /// There is no hash to compare with.
+    Unchecked,
+}
+
+impl Verdict {
+    fn of(differs: Option<bool>) -> Self {
+        match differs {
+            Some(true) => Self::Changed,
+            Some(false) => Self::Unchanged,
+            None => Self::Unchecked,
+        }
+    }
+}
+
+/// Numbers that are unknown if the records are damaged.
 #[derive(Serialize)]
-struct ListReport {
+struct Contents {
     index: u64,
     pins: u64,
     records: usize,
     /// Whether a quorum has confirmed that the backup contains all acknowledged writes.
     is_latest: bool,
-    /// Whether the list is the one that was written with the records.
+}
+
+#[derive(Serialize)]
+struct ListReport {
+    #[serde(flatten)]
+    contents: Option<Contents>,
+    file_of_pins: Verdict,
+    file_of_records: Verdict,
+    /// Whether both files are known to be the ones that were written.
     is_unchanged: bool,
 }
 
 impl Text for ListReport {
     fn text(&self) -> String {
-        let (pins, index) = (counted(self.pins, "pin"), self.index);
-        let records = counted(self.records as u64, "readable record");
-        match self.is_unchanged {
-            true => format!(
-                "The list of {pins} as of index {index} is unchanged.\nThe backup has no content, and {records} without a hash to check.\n"
-            ),
-            false => "The list of pins differs from the one that was saved.\n".to_owned(),
-        }
+        let Some(contents) = &self.contents else {
+            return "The records are damaged, so the list of pins is unchecked.\n".to_owned();
+        };
+        let list = format!("The list of {}", counted(contents.pins, "pin"));
+        let list = match self.file_of_pins {
+            Verdict::Unchanged => format!("{list} as of index {} is unchanged", contents.index),
+            _ => format!("{list} differs from the one that was saved"),
+        };
+        let records = counted(contents.records as u64, "record");
+        let verdict = match self.file_of_records {
+            Verdict::Unchanged => "is unchanged",
+            Verdict::Unchecked => "is unchecked: an earlier version has written it without a hash",
+            Verdict::Changed | Verdict::Damaged => "differs from the one that was saved",
+        };
+        format!("{list}.\nThe file of {records} {verdict}.\nThe backup has no content.\n")
     }
 }
 
@@ -47,15 +84,39 @@ impl CommandContext {
                 "name the directory of a backup with content, or the records of a list of pins with --records",
             ));
         };
-        let (backup, _) = records::read_records(&path)?;
-        let lines = records::changed_pins(list, &path, &backup.summary)?;
+        let (contents, verdicts) = match records::parse_records(&path)? {
+            Ok(backup) => {
+                let lines = records::changed_pins(list, &path, &backup.summary)?;
+                let differs = records::warn_of_other_records(&path, &backup);
+                let contents = Contents {
+                    index: backup.summary.index,
+                    pins: lines.unwrap_or(backup.summary.pins),
+                    records: backup.records.len(),
+                    is_latest: backup.summary.is_latest,
+                };
+                (
+                    Some(contents),
+                    [Some(lines.is_some()), differs].map(Verdict::of),
+                )
+            }
+            Err(damage) => {
+                eprintln!(
+                    "damaged: {}",
+                    printable(&format!("{}: {damage}", path.display()))
+                );
+                (None, [Verdict::Unchecked, Verdict::Damaged])
+            }
+        };
         self.encoding.print(&ListReport {
-            index: backup.summary.index,
-            pins: lines.unwrap_or(backup.summary.pins),
-            records: backup.records.len(),
-            is_latest: backup.summary.is_latest,
-            is_unchanged: lines.is_none(),
+            contents,
+            file_of_pins: verdicts[0],
+            file_of_records: verdicts[1],
+            is_unchanged: verdicts == [Verdict::Unchanged; 2],
         })?;
-        Ok(lines.map_or(ExitReason::Success, |_| ExitReason::ProblemFound))
+        if verdicts.contains(&Verdict::Changed) || verdicts.contains(&Verdict::Damaged) {
+            eprintln!("next: use another copy of the backup, or make a new one");
+            return Ok(ExitReason::ProblemFound);
+        }
+        Ok(ExitReason::Success)
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn keep(
     let expects_records = new.is_some() && args.records.is_none() && !is_stream(&args.file);
     let (origin, hashed) = if has_content(&records) {
         match (read_records(&records), new) {
-            (Ok((old, _)), Some(new)) => match conflict(&old.summary, new) {
+            (Ok(old), Some(new)) => match conflict(&old.summary, new) {
                 Some(conflict) => (conflict.to_string(), &records),
                 None if is_restoring => (RESTORED.to_owned(), &records),
                 None => return Ok(()),

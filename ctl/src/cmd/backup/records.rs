@@ -8,7 +8,7 @@ use std::{
     path::Path,
 };
 
-use ipfs_cluster_ctl::client::Error;
+use ipfs_cluster_ctl::{client::Error, files::summary::has_other_records};
 use ipfs_cluster_protocol::{
     api::{
         backup::{
@@ -34,7 +34,7 @@ use super::{BackupArgs, RestoreArgs, companion::Companion, former::Lists, is_str
 use crate::{
     cmd::{CommandContext, read_input},
     exit::CommandError,
-    output::table::printable,
+    output::{table::printable, units::counted},
 };
 
 pub(super) const FILE: Companion = Companion {
@@ -143,11 +143,28 @@ fn warn_of_other_pins(
     );
 }
 
-/// Returns the records in a file and its hash.
-pub(in crate::cmd) fn read_records(path: &Path) -> Result<(RecordBackup, String), CommandError> {
+/// Reads a file of records. The inner error describes its damage.
+pub(super) fn parse_records(path: &Path) -> Result<Result<RecordBackup, String>, CommandError> {
     let text = read_input(FILE.actions[0], path, FILE_BYTES_MAX)?;
-    let backup = RecordBackup::parse(&decode_file(&text)).map_err(|e| FILE.invalid(path, e))?;
-    Ok((backup, hex::encode(Sha256::digest(text))))
+    Ok(RecordBackup::parse(&decode_file(&text)))
+}
+
+pub(in crate::cmd) fn read_records(path: &Path) -> Result<RecordBackup, CommandError> {
+    parse_records(path)?.map_err(|damage| FILE.invalid(path, damage))
+}
+
+/// Returns the result of [`has_other_records`]. Operators may delete lines, so a difference is no error.
+pub(in crate::cmd) fn warn_of_other_records(path: &Path, backup: &RecordBackup) -> Option<bool> {
+    let differs = has_other_records(backup)?;
+    if differs {
+        eprintln!(
+            "warning: {} was edited after the backup: it has {}, and the backup had {}",
+            path.display(),
+            counted(backup.records.len() as u64, "record"),
+            format_count(backup.summary.records.unwrap_or_default())
+        );
+    }
+    Some(differs)
 }
 
 /// Relation of a file of pins to the records next to it.
@@ -199,7 +216,8 @@ pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<(RecordBackup, Fi
         );
         return Ok(None);
     };
-    let (backup, _) = read_records(&path)?;
+    let backup = read_records(&path)?;
+    warn_of_other_records(&path, &backup);
     let Some(lines) = changed_pins(&args.file, &path, &backup.summary)? else {
         let fit = if args.file.is_file() {
             Fit::Matching

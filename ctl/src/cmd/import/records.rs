@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
 
 use super::account::Account;
 use crate::{
-    cmd::backup::{drop_unrestorable, place_of_backup, read_records},
+    cmd::backup::{drop_unrestorable, place_of_backup, read_records, warn_of_other_records},
     exit::CommandError,
     output::{advice::shell_word, units::counted},
 };
@@ -64,7 +64,8 @@ pub(super) async fn compare_backup(
     if !path.is_file() {
         return Ok(());
     }
-    let (backup, _) = read_records(&path)?;
+    let backup = read_records(&path)?;
+    warn_of_other_records(&path, &backup);
     if let unread @ 1.. = backup.summary.pins.saturating_sub(entries) {
         let problem = format!(
             "{} lacks {} of its backup",

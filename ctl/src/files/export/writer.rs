@@ -38,6 +38,7 @@ use crate::files::{
     },
     partial_file::{PartialFile, with_suffix},
     pin_list::ListWriter,
+    summary,
 };
 
 /// Content of an earlier backup or export that a new one would hide.
@@ -226,7 +227,7 @@ impl Export {
         mut records: RecordBackup,
     ) -> Result<Backup, ExportError> {
         let list = list.finish().map_err(|e| self.list_error(e))?;
-        (records.summary.pins, records.summary.pins_sha256) = (list.pins, list.sha256);
+        summary::complete(&mut records, list.pins, list.sha256);
         // A damaged backup only makes this run read the archives.
         if let Some(previous) = &self.previous
             && let Ok(old) = Backup::of(&self.dir, previous)
