@@ -38,7 +38,9 @@ use self::{
     pin_list::PinList,
     transfer::{Totals, Transfer},
 };
-use super::{CommandContext, CommandError, args::ReplaceKubo, recover::OwnerGuard};
+use super::{
+    CommandContext, CommandError, args::ReplaceKubo, recover::OwnerGuard, stdout, unchanged,
+};
 
 fn failed(error: impl fmt::Display) -> CommandError {
     CommandError::new("replacing Kubo", printable(&error.to_string()))
@@ -110,7 +112,7 @@ impl CommandContext {
                 "The peer is running, and still uses Kubo. Stop the peer but not Kubo, and repeat \
                  this command with the same flags."
             );
-            return Ok(ExitCode::SUCCESS);
+            return Ok(unchanged());
         }
         self.switch(&kubo, &store, values, incomplete + lacking)
             .await
@@ -188,7 +190,10 @@ impl CommandContext {
             );
         }
         println!("Stop Kubo, whose port the embedded node needs. Then start the peer.");
+        let result =
+            serde_json::json!({ "changed": true, "keys_only_in_kubo": keys.as_ref().ok() });
         println!("{}", verdict(incomplete, keys)?);
+        stdout::result(&result);
         Ok(ExitCode::SUCCESS)
     }
 }

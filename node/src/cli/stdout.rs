@@ -4,12 +4,16 @@
 
 use std::{
     io::{self, Write},
-    sync::OnceLock,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use super::CommandError;
 
 static FIRST_ERROR: OnceLock<io::Error> = OnceLock::new();
+static IS_JSON: AtomicBool = AtomicBool::new(false);
 
 macro_rules! print {
     ($($text:tt)*) => { $crate::cli::stdout::write(format!($($text)*).as_bytes()) };
@@ -33,7 +37,26 @@ impl Write for Stdout {
     }
 }
 
+/// Keeps standard output for [`result`]. Reports and questions then go to standard error.
+pub(super) fn reserve_for_json() {
+    IS_JSON.store(true, Relaxed);
+}
+
+/// Prints the result of a command as one line, if `--json` asks for it.
+pub(super) fn result(object: &serde_json::Value) {
+    if IS_JSON.load(Relaxed) {
+        write_out(format!("{object}\n").as_bytes());
+    }
+}
+
 pub(super) fn write(bytes: &[u8]) {
+    match IS_JSON.load(Relaxed) {
+        true => eprint!("{}", String::from_utf8_lossy(bytes)),
+        false => write_out(bytes),
+    }
+}
+
+fn write_out(bytes: &[u8]) {
     let mut out = io::stdout().lock();
     record(out.write_all(bytes).and_then(|()| out.flush()));
 }

@@ -345,6 +345,9 @@ fn wrong_sizes_denied_pins_and_filtered_gateways_stop_no_other_pin() {
             code == 4 && text.contains("has not fetched 3 pins"),
             "{text}"
         );
+        let (_, text) = follower.run(&["--backup", export.to_str().unwrap(), "--json"]);
+        let result: serde_json::Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
+        assert_eq!(result["unfetched_pins"], 3);
     });
 }
 

@@ -5,7 +5,7 @@ use std::{fs, os::unix::net::UnixDatagram, process::Command};
 use ipfs_cluster_tests::{
     Cluster, Peer, Setup, binary, http, random_cid, server::Server, util::wait_until,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{run_test, single_peer};
 
@@ -23,6 +23,46 @@ fn sorted(lines: &str) -> Vec<&str> {
     let mut lines: Vec<&str> = lines.lines().collect();
     lines.sort_unstable();
     lines
+}
+
+#[test]
+fn changes_of_a_peer_print_one_object_with_json() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &mut cluster.peers[0];
+        peer.stop().await;
+        let (pins, no) = (peer.dir.join("pins.json"), peer.dir.join("no"));
+        fs::write(&pins, json!({ "cid": random_cid() }).to_string()).unwrap();
+        fs::write(&no, "n\n").unwrap();
+        let aside = peer.dir.join("state.old.0");
+        for (args, key, value) in [
+            (&["raft", "recover"][..], "removed", json!([])),
+            (&["state", "cleanup"], "moved_to", json!(aside)),
+            (
+                &["state", "import", pins.to_str().unwrap()],
+                "pins",
+                json!(1),
+            ),
+            (&["init"], "path", json!(peer.dir.join("service.json"))),
+        ] {
+            let run = |flags: &[&str]| {
+                let mut command = peer.command(&[args, flags].concat());
+                let output = command
+                    .stdin(fs::File::open(&no).unwrap())
+                    .output()
+                    .unwrap();
+                let text = String::from_utf8_lossy(&output.stdout);
+                assert!(
+                    output.status.success() && text.lines().count() == 1,
+                    "{output:?}"
+                );
+                serde_json::from_str::<Value>(&text).unwrap()
+            };
+            assert_eq!(run(&["--json"])["changed"], false, "{args:?}");
+            let result = run(&["--json", "--yes"]);
+            assert_eq!((&result["changed"], &result[key]), (&json!(true), &value));
+        }
+    });
 }
 
 #[test]

@@ -190,7 +190,9 @@ pub(crate) fn edited_config_is_refused() {
         let first = adopt_pin(peer, &kubo).await;
         peer.stop().await;
         assert_refused(peer).await;
-        replace(peer, &[], 0);
+        let text = replace(peer, &["--json"], 0);
+        let result: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
+        assert_eq!(result["changed"], true);
         // The embedded node has never run.
         select_kubo(peer, &kubo);
         restart(&mut cluster).await;

@@ -36,7 +36,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::env::wall_clock;
 
 use super::PROBLEM_FOUND;
-use crate::cli::CommandError;
+use crate::cli::{CommandError, stdout};
 
 /// Maximum size of an archive in bytes.
 const ARCHIVE_BYTES_MAX: u64 = 256_000_000;
@@ -190,6 +190,13 @@ fn report(dir: &Path, list: &List, run: &Finished) -> ExitCode {
         counted(new.blocks, "block"),
         format_size(new.bytes)
     );
+    stdout::result(&serde_json::json!({
+        "directory": dir.to_string_lossy(),
+        "pins": pins,
+        "incomplete_pins": incomplete,
+        "unfetched_pins": list.unfetched,
+        "new": new,
+    }));
     if !list.has_catalog {
         eprintln!(
             "warning: the follower has no stored catalog, so pins and their names may be missing"
