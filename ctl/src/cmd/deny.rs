@@ -20,7 +20,7 @@ use ipfs_cluster_protocol::{
     units::format_count,
 };
 
-use super::{CommandContext, read_input};
+use super::{CommandContext, pin_names::is_only_name, read_input};
 use crate::{
     args::help,
     exit::{CommandError, ExitReason},
@@ -54,7 +54,7 @@ pub(crate) enum DenyArgs {
     Ls,
     /// Show which list denies content; exit with code 4 if one does
     Check {
-        /// Check these CIDs, paths or links
+        /// Check these CIDs, names of pins, paths or links
         #[arg(required = true)]
         contents: Vec<String>,
     },
@@ -65,7 +65,7 @@ pub(crate) enum DenyArgs {
 /// Rules in the arguments and in a file.
 #[derive(Debug, Args)]
 pub(crate) struct RuleArgs {
-    /// Use these CIDs, /ipfs/CID/PATH, /ipns/NAME, links, or hashes of `deny ls`
+    /// Use these CIDs, names of pins, /ipfs/CID/PATH, /ipns/NAME, links, or hashes of `deny ls`
     #[arg(required_unless_present = "from")]
     rules: Vec<String>,
     /// Read one rule from each line of this file, or of standard input (-)
@@ -200,7 +200,12 @@ impl CommandContext {
     pub(super) async fn deny(&self, command: Option<DenyArgs>) -> Result<ExitReason, CommandError> {
         match command {
             None => return Ok(help(&["deny"])),
-            Some(DenyArgs::Add { rules, note, unpin }) => {
+            Some(DenyArgs::Add {
+                mut rules,
+                note,
+                unpin,
+            }) => {
+                self.replace_names(&mut rules.rules, unpin).await?;
                 let rules = rules.read(&note)?;
                 let result = match unpin {
                     true => self.deny_and_unpin(&rules).await?,
@@ -219,7 +224,8 @@ impl CommandContext {
                     self.encoding.print(&found)?;
                 }
             }
-            Some(DenyArgs::Check { contents }) => {
+            Some(DenyArgs::Check { mut contents }) => {
+                self.replace_names(&mut contents, false).await?;
                 let mut exit = ExitReason::Success;
                 for content in contents {
                     let checked = self.client.check_denied(&content).await?;
@@ -230,7 +236,8 @@ impl CommandContext {
                 }
                 return Ok(exit);
             }
-            Some(DenyArgs::Rm(rules)) => {
+            Some(DenyArgs::Rm(mut rules)) => {
+                self.replace_names(&mut rules.rules, false).await?;
                 let result = self.set_denied(&rules.read("")?, false).await?;
                 self.encoding.print(&result)?;
                 if result.changed == 0 {
@@ -239,6 +246,25 @@ impl CommandContext {
             }
         }
         Ok(ExitReason::Success)
+    }
+
+    /// Replaces the names of pins by their CIDs, and prints these, because a rule stores only a hash.
+    async fn replace_names(&self, rules: &mut [String], unpins: bool) -> Result<(), CommandError> {
+        // A path needs no slash at its start.
+        let is_name = |rule: &&mut String| is_only_name(rule) && !rule.contains('/');
+        for rule in rules.iter_mut().filter(is_name) {
+            let cid = self.cid(rule).await?;
+            let meaning = format!("\"{}\" stands for {cid}", printable(rule));
+            if unpins {
+                let text = format!("--unpin has no undo, and takes no name: {meaning}");
+                return Err(CommandError::local("selecting the pin", text).with_hint(format!(
+                    "check its owners with `ipfs-cluster-ctl pin ls {cid}`, and repeat the command with the CID"
+                )));
+            }
+            eprintln!("note: {meaning}");
+            *rule = cid.to_string();
+        }
+        Ok(())
     }
 
     pub(super) async fn set_denied(

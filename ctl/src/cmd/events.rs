@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     exit::CommandError,
-    output::{self, Encoding, Text, format_time, table::printable, units},
+    output::{self, Encoding, Text, format_time, table::printable, units, wrap},
 };
 
 /// Types without `--type` and `--cid`.
@@ -199,10 +199,14 @@ impl EventLines {
         let line = format!("{start}  {detail}");
         match self
             .width
-            .is_some_and(|width| measure_text_width(&line) > width)
+            .filter(|width| measure_text_width(&line) > *width)
         {
-            true => format!("{}\n  {detail}\n", start.trim_end()),
-            false => line + "\n",
+            Some(width) => format!(
+                "{}\n{}",
+                start.trim_end(),
+                wrap(&format!("  {detail}"), width)
+            ),
+            None => line + "\n",
         }
     }
 

@@ -95,15 +95,9 @@ pub(super) fn is_name(text: &str) -> bool {
     text.len() < CID_BYTES_MIN && !text.starts_with('/') && !text.contains(':')
 }
 
-/// Fails for a name in a command that cannot take one. `other` is the next step.
-pub(super) fn refuse_name(text: &str, other: &str) -> Result<(), CommandError> {
-    if !is_name(text) || parse_link(text).is_ok() {
-        return Ok(());
-    }
-    let text = printable(&format!(
-        "\"{text}\" is not a CID, and names are not possible here"
-    ));
-    Err(CommandError::local("parsing cid", text).with_hint(other))
+/// Returns whether a text can only be a name.
+pub(super) fn is_only_name(text: &str) -> bool {
+    is_name(text) && parse_link(text).is_err()
 }
 
 /// Returns the error for a text that is neither a link nor a name. `list` is the command that shows the names.
@@ -291,17 +285,19 @@ impl CommandContext {
                 query.push("consistency", "linearizable");
             }
             let pins = self.client.select_pins(&query).await?.pins;
-            pins.take(2).try_collect::<Vec<_>>().await
+            // Other owners can keep the ended versions of a folder, which come before its present ones.
+            pins.take(ROWS_MAX).try_collect::<Vec<_>>().await
         };
         let mut is_version = false;
         let found = async {
             let (own, further) =
                 try_join(select(with_name(name)), select(with_further_name(name))).await?;
-            let is_further = |pin: &Pin| further.iter().any(|other| other.cid == pin.cid);
+            let mut cids = BTreeSet::from_iter(further.iter().map(|pin| pin.cid));
             is_version = own
                 .iter()
-                .any(|pin| !is_further(pin) && (pin.name != name || !has_own_name(pin)));
-            Ok(own.iter().chain(&further).map(|pin| pin.cid).collect())
+                .any(|pin| !cids.contains(&pin.cid) && (pin.name != name || !has_own_name(pin)));
+            cids.extend(own.iter().map(|pin| pin.cid));
+            Ok(cids)
         };
         let notice = format!(
             "looking up the name {name}; `ipfs-cluster-ctl overview` shows whether the cluster has a quorum"

@@ -20,7 +20,7 @@ use super::{
     network,
     table::{Align, Table, peer_label, printable},
     text::Text,
-    units,
+    units, wrap,
 };
 
 /// Text for an unknown value.
@@ -29,6 +29,10 @@ const UNKNOWN: &str = "-";
 impl Text for PinExplanation {
     fn text(&self) -> String {
         render(self, units::now())
+    }
+
+    fn table(&self, width: usize) -> Option<String> {
+        Some(wrap(&self.text(), width))
     }
 }
 

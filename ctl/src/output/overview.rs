@@ -15,7 +15,7 @@ use super::{
     network,
     table::{Align, Column, Table, peer_label, printable},
     text::Text,
-    units,
+    units, wrap,
 };
 
 /// Text for an unknown value.
@@ -53,15 +53,15 @@ fn render(overview: &Overview, now: Duration, style: Style, width: usize) -> Str
     out.push_str(&peers(&overview.peers, now, &style, width));
     let peers = overview.peers.iter();
     if (overview.peers.len(), overview.voters) == (2, 1) {
-        out.push_str("only one of two peers votes, and its failure stops all writes; a third peer makes all of them vote\n");
+        let note = "only one of two peers votes, and its failure stops all writes; a third peer makes all of them vote";
+        out.push_str(&wrap(note, width));
     }
-    out.push_str(&network::reachability(
-        peers.map(|p| (&p.id, &*p.name, p.reachability)),
-    ));
+    let ways = network::reachability(peers.map(|p| (&p.id, &*p.name, p.reachability)));
+    out.push_str(&wrap(&ways, width));
     out.push('\n');
     out.push_str(&pins(overview.pins.as_ref()));
     out.push('\n');
-    out.push_str(&problems(&overview.problems, &style));
+    out.push_str(&wrap(&problems(&overview.problems, &style), width));
     out
 }
 
@@ -274,7 +274,11 @@ WARNING  peer2 is down
 
     #[test]
     fn overview_fits_a_narrow_terminal() {
-        let text = overview("null", "").table(80).unwrap();
+        let problem = format!(
+            r#"{{"code":"peer_down","severity":"warning","peer":null,"since":"2026-12-17T07:13:00Z","message":"{0}","hint":"{0}"}}"#,
+            "peer2 is down, ".repeat(10)
+        );
+        let text = overview("null", &problem).table(80).unwrap();
         assert!(
             text.lines().all(|line| measure_text_width(line) <= 80),
             "{text}"

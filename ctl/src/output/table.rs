@@ -79,13 +79,20 @@ impl Table {
         }
     }
 
+    /// Returns the position of the CIDs if they have no space.
+    fn hidden_cids(&self, widths: &[usize]) -> Option<usize> {
+        self.cids_at.filter(|at| widths[*at] == 0)
+    }
+
     /// Returns a line for the end of the output if the CIDs have had no space in the rendered lines.
     pub(crate) fn note(&self) -> &'static str {
-        match self.widths.as_ref().zip(self.cids_at) {
-            Some((widths, at)) if widths[at] == 0 => {
-                "note: a wider terminal, a pipe or --json shows the CIDs\n"
-            }
-            _ => "",
+        match self
+            .widths
+            .as_ref()
+            .and_then(|widths| self.hidden_cids(widths))
+        {
+            Some(_) => "note: a wider terminal, a pipe or --json shows the CIDs\n",
+            None => "",
         }
     }
 
@@ -138,7 +145,34 @@ impl Table {
                 }
             }
         }
+        // A wide column has left space for those that went before it.
+        for at in dropped.into_iter().rev() {
+            widths[at] = natural[at];
+            if self.excess(&widths) > 0 {
+                widths[at] = 0;
+            }
+        }
         widths
+    }
+
+    /// Returns the cells of the columns that have space.
+    fn cells(&self, row: &[String], widths: &[usize]) -> Vec<String> {
+        let cells = row.iter().zip(&self.columns).zip(widths);
+        let cells = cells.filter(|(_, width)| **width > 0);
+        Vec::from_iter(cells.map(|((cell, (align, steps)), width)| {
+            let cell = match measure_text_width(cell) > *width
+                && steps.iter().any(|(_, least)| *least > 0)
+            {
+                true if *align == Align::Name => without_middle(cell, *width).into(),
+                true => truncate_str(cell, *width, "…"),
+                false => cell.into(),
+            };
+            let padding = " ".repeat(width.saturating_sub(measure_text_width(&cell)));
+            match align {
+                Align::Left | Align::Name => format!("{cell}{padding}"),
+                Align::Right => format!("{padding}{cell}"),
+            }
+        }))
     }
 
     /// Returns the remaining lines.
@@ -148,29 +182,22 @@ impl Table {
         if is_rigid && self.rows.len() > 1 && self.excess(&widths) > 0 {
             return self.paragraphs();
         }
+        let rows = take(&mut self.rows);
+        let lines = Vec::from_iter(rows.iter().map(|row| self.cells(row, &widths)));
+        let mut names = BTreeMap::<_, usize>::new();
+        for cells in &lines {
+            *names.entry(cells.first()).or_default() += 1;
+        }
         let mut out = String::new();
-        for row in take(&mut self.rows) {
-            let cells = row
-                .iter()
-                .zip(&self.columns)
-                .zip(&widths)
-                .filter(|(_, width)| **width > 0);
-            let cells = cells.map(|((cell, (align, steps)), width)| {
-                let cell = match measure_text_width(cell) > *width
-                    && steps.iter().any(|(_, least)| *least > 0)
-                {
-                    true if *align == Align::Name => without_middle(cell, *width).into(),
-                    true => truncate_str(cell, *width, "…"),
-                    false => cell.into(),
-                };
-                let padding = " ".repeat(width.saturating_sub(measure_text_width(&cell)));
-                match align {
-                    Align::Left | Align::Name => format!("{cell}{padding}"),
-                    Align::Right => format!("{padding}{cell}"),
-                }
-            });
-            out += Vec::from_iter(cells).join(GAP).trim_end();
+        for (row, cells) in rows.iter().zip(&lines) {
+            out += cells.join(GAP).trim_end();
             out.push('\n');
+            // Only its CID selects a row whose name repeats.
+            if let Some(cid) = self.hidden_cids(&widths).and_then(|at| row.get(at))
+                && names[&cells.first()] > 1
+            {
+                out = out + GAP + cid + "\n";
+            }
         }
         self.widths = Some(widths);
         out
@@ -241,6 +268,24 @@ mod tests {
             shown,
             [(true, true), (false, true), (true, false), (false, false)]
         );
+    }
+
+    #[test]
+    fn repeated_names_show_their_cids_without_the_column() {
+        const ADDED: Column = ("ADDED", Align::Left, &[(1, 0)]);
+        let rows = [("same", "a"), ("other", "b"), ("same", "c")];
+        let rows =
+            rows.map(|(name, cid)| vec![name.to_owned(), "today".to_owned(), cid.repeat(12)]);
+        let expected = "\
+NAME   ADDED
+same   today
+  aaaaaaaaaaaa
+other  today
+same   today
+  cccccccccccc
+note: ";
+        let text = Table::of(&[NAME, ADDED, CID], 16, rows.into_iter());
+        assert!(text.starts_with(expected), "{text}");
     }
 
     #[test]

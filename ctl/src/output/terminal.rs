@@ -5,21 +5,24 @@ use std::time::Duration;
 use console::{Style, Term};
 use ipfs_cluster_protocol::{
     api::{
+        health::Metric,
         overview::Overview,
-        peers::RepoGc,
+        peers::{Bandwidth, RepoGc},
         pin::Pin,
         selection::ListedPin,
         status::{GlobalPinInfo, PinInfoShort, TrackerStatus},
     },
+    content::{RAW, hash::inline_data},
+    id::PeerId,
     units::{format_count, format_size},
 };
 
 use super::{
     overview::state,
     table::{Align, CID, Column, NAME, SIZE, Table, peer_label, printable},
-    text::{colored_status, format_time, relative_time},
+    text::{colored_status, format_time, relative_time, value_and_expiry},
     units::{self, counted},
-    write,
+    wrap, write,
 };
 use crate::exit::CommandError;
 
@@ -83,10 +86,12 @@ impl PinTable {
         &mut self,
         ListedPin { info, details }: &ListedPin,
     ) -> Result<(), CommandError> {
+        // Such content takes no space, so its size is not unknown.
+        let is_in_cid = info.cid.0.codec() == RAW && inline_data(&info.cid).is_some();
         let size = details
             .as_ref()
             .map(|details| details.size)
-            .filter(|size| *size > 0);
+            .filter(|size| *size > 0 || is_in_cid);
         let owned = details.as_ref().and_then(|details| details.owner.as_ref());
         let name = match owned.filter(|_| info.name.is_empty()) {
             Some(owner) => format!("{}: {}", owner.tenant, owner.name),
@@ -229,11 +234,7 @@ pub(super) fn status(info: &GlobalPinInfo, width: usize) -> String {
         failed.map(|(name, peer)| format!("{name}: {}\n", printable(&peer.error))),
     );
     let title = format!("{} {}", info.cid, printable(&info.name));
-    format!(
-        "{}\n{}{errors}",
-        title.trim_end(),
-        Table::of(COLUMNS, width, rows)
-    )
+    wrap(title.trim_end(), width) + &Table::of(COLUMNS, width, rows) + &wrap(&errors, width)
 }
 
 pub(crate) fn peers(overview: &Overview, width: usize) -> String {
@@ -306,9 +307,52 @@ pub(super) fn collection(collected: &RepoGc, width: usize) -> String {
         bytes => format!(", {} freed", format_size(bytes)),
     };
     format!(
-        "{table}\n{} removed{freed}\n{failures}",
-        counted(total, "block")
+        "{table}\n{} removed{freed}\n{}",
+        counted(total, "block"),
+        wrap(&failures, width)
     )
+}
+
+pub(super) fn bandwidth(traffic: &Bandwidth, width: usize) -> String {
+    const COLUMNS: &[Column] = &[
+        ("PROTOCOL", Align::Name, &[(1, 12)]),
+        ("IN", Align::Right, &[]),
+        ("OUT", Align::Right, &[]),
+        ("IN/S", Align::Right, &[]),
+        ("OUT/S", Align::Right, &[]),
+    ];
+    let rows = traffic.iter().map(|(protocol, it)| {
+        let sizes = [
+            it.total_in,
+            it.total_out,
+            it.rate_in as u64,
+            it.rate_out as u64,
+        ];
+        Vec::from_iter(
+            [printable(protocol)]
+                .into_iter()
+                .chain(sizes.map(format_size)),
+        )
+    });
+    Table::of(COLUMNS, width, rows)
+}
+
+/// Returns the values of one metric. `label` names a peer.
+pub(crate) fn metrics(
+    metrics: &[Metric],
+    label: impl Fn(&PeerId) -> String,
+    width: usize,
+) -> String {
+    const COLUMNS: &[Column] = &[
+        PEER,
+        ("EXPIRES", Align::Left, &[]),
+        ("VALUE", Align::Left, &[(1, 30), (5, 8)]),
+    ];
+    let rows = metrics.iter().map(|metric| {
+        let (value, expires) = value_and_expiry(metric);
+        vec![label(&metric.peer), expires, printable(&value)]
+    });
+    Table::of(COLUMNS, width, rows)
 }
 
 #[cfg(test)]

@@ -127,6 +127,53 @@ fn sites_and_names_take_versions_and_paths() {
 }
 
 #[test]
+fn ended_versions_that_names_keep_do_not_hide_their_folder() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        for number in 1..=3 {
+            fs::write(dir.path().join("file"), number.to_string()).unwrap();
+            run(
+                peer,
+                0,
+                &format!("folder save {} docs", dir.path().display()),
+            );
+        }
+        for number in 1..=2 {
+            run(peer, 0, &format!("key gen k{number}"));
+            run(
+                peer,
+                0,
+                &format!("name publish --key k{number} docs@{number}"),
+            );
+            run(peer, 0, &format!("folder rm docs@{number}"));
+        }
+        assert_prints(
+            peer,
+            1,
+            "name publish --key k1 docs",
+            &["which has versions"],
+        );
+    });
+}
+
+#[test]
+fn rules_take_names_but_no_unpin_without_an_undo() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let cid = add(peer, "name=leak", b"secret").await;
+        assert_prints(peer, 1, "deny add --unpin leak", &["has no undo", &cid]);
+        assert_prints(peer, 1, "deny add typo", &["no pin is named \"typo\""]);
+        run(peer, 0, "deny check leak");
+        assert_prints(peer, 0, "deny add leak ipns/a.test", &[&cid]);
+        run(peer, 4, &format!("deny check {cid}"));
+        run(peer, 0, "deny rm leak");
+        assert_eq!(run(peer, 0, "cat leak"), "secret");
+    });
+}
+
+#[test]
 fn deployment_warns_of_fewer_copies() {
     run_test(async {
         let setup = Setup::with_peers(2)
@@ -376,6 +423,45 @@ fn only_the_unpin_of_a_cid_deletes_a_version_of_a_site() {
 }
 
 #[test]
+fn check_finds_changed_records() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        run(peer, 0, "deny add /ipns/a.test /ipns/b.test");
+        let list = peer.dir.join("list").display().to_string();
+        run(peer, 0, &format!("backup {list}"));
+        let path = format!("{list}.records");
+        let text = fs::read_to_string(&path).unwrap();
+        let [a, b, summary] = Vec::from_iter(text.lines())[..] else {
+            panic!("{text}");
+        };
+        let mut former: Value = serde_json::from_str(summary).unwrap();
+        let fields = former.as_object_mut().unwrap();
+        fields.retain(|key, _| !key.starts_with("records"));
+        let former = former.to_string();
+        for (lines, code, verdict) in [
+            (&[summary, b, a][..], 0, "unchanged"),
+            (&[a, b, &former], 0, "unchecked"),
+            (&[a, b], 4, "damaged"),
+            (&[a, a, summary], 4, "changed"),
+            (&[a, summary], 4, "changed"),
+        ] {
+            fs::write(&path, lines.join("\r\n")).unwrap();
+            let (found, out, err) = peer.ctl(&["backup", "--check", "--json", &list]);
+            let report: Value = serde_json::from_str(&out).unwrap();
+            assert_eq!(
+                (found, &report["file_of_records"]),
+                (code, &json!(verdict)),
+                "{err}"
+            );
+            assert_eq!(report["is_unchanged"], verdict == "unchanged");
+        }
+        let warning = "it has 1 record, and the backup had 2";
+        assert_prints(peer, 0, &format!("restore {list}"), &[warning]);
+    });
+}
+
+#[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "requires script of util-linux")]
 fn table_of_pins_tells_versions_apart() {
     run_test(async {
@@ -461,6 +547,7 @@ fn terminal_gets_tables_and_json_has_one_form() {
             ("overview", 1),
             ("health ready", 1),
             ("health ready --wait", 1),
+            ("health ready -w", 1),
             ("health ready --wait 1m", 1),
             ("health ready --wait=1m", 1),
             ("deny ls", 2),
@@ -475,6 +562,30 @@ fn terminal_gets_tables_and_json_has_one_form() {
                 lines,
                 "{command}: {text}"
             );
+        }
+    });
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "requires script of util-linux")]
+fn reports_fit_a_narrow_terminal() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(2)).await;
+        let peer = &cluster.peers[0];
+        let first = add(peer, "name=same-photos&cid-version=1", b"first").await;
+        add(peer, "name=same-photos&cid-version=1", b"second").await;
+        cluster.wait_for_status(0, &first, "pinned", 2).await;
+        for (command, text) in [
+            ("pin ls", &*format!("\n  {first}\n")),
+            (&format!("pin explain {first}"), "cause: "),
+            ("overview", "only one of two peers votes"),
+            ("events", "peer2"),
+            ("health bandwidth", "PROTOCOL"),
+            ("health metrics ping", "\npeer1 "),
+            ("add --only-hash - </dev/null", "hashed "),
+        ] {
+            let shown = on_terminal(peer, 80, command);
+            assert!(shown.contains(text), "{shown}");
         }
     });
 }
@@ -534,8 +645,10 @@ fn restore_takes_each_kind_of_backup() {
         run(old, 0, "pin rm a");
         run(old, 0, "pin set --name a b");
         run(old, 0, &format!("backup --content {named} a"));
-        let restore = format!("restore --only a {copy}");
-        assert_prints(old, 1, &restore, &["--only-name"]);
+        run(old, 0, &format!("restore --only a {copy}"));
+        assert!(run(old, 0, "pin ls -q").contains(&first));
+        let restore = format!("restore --only a,{second} {copy}");
+        assert_prints(old, 1, &restore, &["either CIDs or one name"]);
 
         let dir = old.dir.join("docs");
         fs::create_dir(&dir).unwrap();

@@ -32,7 +32,7 @@ use super::{Export, exports::is_unfinished};
 use crate::{
     cmd::{
         CommandContext, parse_link,
-        pin_names::refuse_name,
+        pin_names::is_only_name,
         selection::{name_conditions, parse_pair},
         status::progress_bar,
     },
@@ -43,7 +43,7 @@ use crate::{
 /// Pins to take from exports.
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 pub(in crate::cmd::import) struct OnlyFlags {
-    /// Take only the pins with these CIDs from a backup with content
+    /// Take only the pins with these CIDs, or with this name, from a backup with content
     #[arg(long, value_name = "CID,...", value_delimiter = ',', conflicts_with_all = ["only_name", "only_meta"])]
     only: Vec<String>,
     /// Take only the pins and folders with this name from a backup with content: NAME, 'NAME*' or '*TEXT*'
@@ -285,16 +285,18 @@ impl OnlyFlags {
                 refused("--only, --only-name and --only-metadata need a backup with content");
             return Err(error.with_hint("import other sources with a command of their own"));
         }
-        let (conditions, mut cids) = (self.conditions()?, HashSet::<Cid>::new());
-        for text in &self.only {
-            // In the cluster, a name can stand for other content than in the backup.
-            refuse_name(text, "select a name with --only-name")?;
+        let (name, links) = self.name_and_links()?;
+        let mut cids = HashSet::<Cid>::new();
+        for text in links {
             parse_link(text)?;
             cids.insert(context.cid(text).await?);
         }
         let wanted = Wanted {
-            has_folders: self.only_name.is_some() && self.only_meta.is_empty(),
-            conditions,
+            has_folders: name.is_some() && self.only_meta.is_empty(),
+            conditions: PinConditions {
+                metadata: self.only_meta.iter().cloned().collect(),
+                ..name.map(name_conditions).transpose()?.unwrap_or_default()
+            },
             cids,
             tenant: context.tenant.clone(),
         };
@@ -340,11 +342,15 @@ impl OnlyFlags {
         format!("with {}", flags.join(" "))
     }
 
-    fn conditions(&self) -> Result<PinConditions, CommandError> {
-        let named = self.only_name.as_deref().map(name_conditions).transpose()?;
-        Ok(PinConditions {
-            metadata: self.only_meta.iter().cloned().collect(),
-            ..named.unwrap_or_default()
-        })
+    /// A name selects within the backup, because it can stand for other content in the cluster.
+    fn name_and_links(&self) -> Result<(Option<&str>, &[String]), CommandError> {
+        match &self.only[..] {
+            [name] if is_only_name(name) => Ok((Some(name), &[])),
+            texts if texts.iter().any(|text| is_only_name(text)) => {
+                Err(refused("--only takes either CIDs or one name")
+                    .with_hint("repeat the command for each name, or use --only-name"))
+            }
+            links => Ok((self.only_name.as_deref(), links)),
+        }
     }
 }
