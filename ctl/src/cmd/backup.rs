@@ -6,7 +6,6 @@ mod earlier;
 mod former;
 mod links;
 mod records;
-mod stream_hash;
 mod unfinished;
 
 use std::{
@@ -22,7 +21,7 @@ use ipfs_cluster_ctl::files::{
     export::{BACKUPS, MANIFEST, export_of_backup},
     partial_file::{PartialFile, with_suffix},
     pin_list::{ListError, ListWriter, Selection},
-    summary,
+    summary::{self, ListHash},
 };
 use ipfs_cluster_protocol::{
     api::backup::{RecordBackup, RestoreOptions},
@@ -37,7 +36,6 @@ use self::{
     former::{FormerFiles, Lists},
     links::{is_stream, open_stream, target},
     records::Fit,
-    stream_hash::StreamHash,
     unfinished::Unfinished,
 };
 pub(super) use self::{
@@ -238,26 +236,44 @@ fn whole_backup(file: &Path) -> Option<PathBuf> {
     (SUFFIXES.contains(&&*suffix) && pins.is_file()).then_some(pins)
 }
 
-/// Returns whether a path is a file outside of a backup with content, and no further part of a backup.
-fn is_list_of_its_own(path: &Path) -> bool {
-    let list = place_of_backup(path);
-    list.is_file()
-        && whole_backup(&list).is_none()
-        && list.parent().and_then(export_of_backup).is_none()
+/// Fails for a further file of a backup. `command` takes the whole one.
+fn refuse_part(file: &Path, command: &str) -> Result<(), CommandError> {
+    let Some(whole) = whole_backup(file) else {
+        return Ok(());
+    };
+    let (file, whole) = (file.display(), whole.display());
+    let text = format!("{file} is a part of the backup {whole}");
+    let hint = format!("run `ipfs-cluster-ctl {command} {}`", shell_word(whole));
+    Err(CommandError::local("reading the backup", text).with_hint(hint))
 }
 
 impl CommandContext {
+    async fn check_backup(&self, args: &BackupArgs) -> Result<ExitReason, CommandError> {
+        let failed = |text| CommandError::local("checking the backup", text);
+        if let Err(error) = args.file.metadata() {
+            return Err(failed(format!("{}: {error}", args.file.display())));
+        }
+        let list = place_of_backup(&args.file);
+        refuse_part(&list, "backup --check")?;
+        // The list of a run says nothing about its content.
+        let run = list.parent().and_then(export_of_backup);
+        match (run.filter(|_| list.is_file()), &args.records) {
+            (None, records) if list.is_file() && !args.content => {
+                self.check_list_backup(&list, records.as_deref())
+            }
+            (_, Some(_)) => Err(failed(
+                "--records applies only to a backup without content".to_owned(),
+            )),
+            (Some((run, _)), None) => self.export(&run, &args.export).await,
+            (None, None) => self.export(&args.file, &args.export).await,
+        }
+    }
+
     pub(super) async fn backup(&self, args: BackupArgs) -> Result<ExitReason, CommandError> {
-        if args.export.check
-            && let Err(error) = args.file.metadata()
-        {
-            let text = format!("{}: {error}", args.file.display());
-            return Err(CommandError::local("checking the backup", text));
+        if args.export.check {
+            return Box::pin(self.check_backup(&args)).await;
         }
-        if args.export.check && !args.content && is_list_of_its_own(&args.file) {
-            return self.check_list_backup(&place_of_backup(&args.file), args.records.as_deref());
-        }
-        if args.content || args.export.check {
+        if args.content {
             return self.export(&args.file, &args.export).await;
         }
         if args.export != ExportFlags::default() || args.file.is_dir() {
@@ -436,19 +452,8 @@ impl CommandContext {
         if args.abandon {
             return self.abandon_restores().await;
         }
-        if let Some(whole) = whole_backup(&args.file) {
-            let text = format!(
-                "{} is a part of the backup {}",
-                args.file.display(),
-                whole.display()
-            );
-            // The other parts could bring back more than the user wants.
-            let hint = format!(
-                "run `ipfs-cluster-ctl restore {}`",
-                shell_word(whole.display())
-            );
-            return Err(CommandError::local("reading the backup", text).with_hint(hint));
-        }
+        // The other parts could bring back more than the user wants.
+        refuse_part(&args.file, "restore")?;
         let failed =
             |text, hint| Err(CommandError::local("reading the backup", text).with_hint(hint));
         if !args.file.is_dir() && args.file.extension().is_none_or(|end| end != "car") {
@@ -550,14 +555,14 @@ impl CommandContext {
                 restore: true,
             },
         };
-        let hash = StreamHash::default();
+        let hash = ListHash::default();
         let input = PinSource::Reader(Box::new(hash.reader(open(&args.file)?)));
         let (exit, pins) = self.change_and_count_pins(job, input.into()).await?;
         if exit == ExitReason::Cancelled {
             return Ok(exit);
         }
         if let Some(records) = records.as_ref().filter(|_| !args.file.is_file()) {
-            *fit = records::fit_of_pipe(pins, &hash.sha256(), &records.summary);
+            *fit = records::fit_of_pipe(pins, &hash.finish().1, &records.summary);
             // Rules would refuse the missing pins in a repetition, and catalogs would lack them.
             if *fit == Fit::CutOff {
                 return Ok(exit);

@@ -190,10 +190,12 @@ impl CommandContext {
             );
         }
         println!("Stop Kubo, whose port the embedded node needs. Then start the peer.");
-        let result =
-            serde_json::json!({ "changed": true, "keys_only_in_kubo": keys.as_ref().ok() });
+        stdout::result(&serde_json::json!({
+            "changed": true,
+            "incomplete_pins": incomplete,
+            "keys_only_in_kubo": keys.as_ref().ok(),
+        }));
         println!("{}", verdict(incomplete, keys)?);
-        stdout::result(&result);
         Ok(ExitCode::SUCCESS)
     }
 }

@@ -37,7 +37,7 @@ impl Write for Stdout {
     }
 }
 
-/// Keeps standard output for [`result`]. Reports and questions then go to standard error.
+/// Keeps standard output for [`result`]. Reports and prompts then go to standard error.
 pub(super) fn reserve_for_json() {
     IS_JSON.store(true, Relaxed);
 }

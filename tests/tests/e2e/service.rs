@@ -66,6 +66,38 @@ fn changes_of_a_peer_print_one_object_with_json() {
 }
 
 #[test]
+fn state_import_refuses_a_cut_list_and_pins_as_an_answer() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &mut cluster.peers[0];
+        let list = peer.dir.join("list").display().to_string();
+        peer.ctl(&["pin", "add", "--no-status", &random_cid(), &random_cid()]);
+        peer.ctl(&["backup", &list]);
+        peer.stop().await;
+        let mut piped = peer.command(&["state", "import"]);
+        let piped = piped
+            .stdin(fs::File::open(&list).unwrap())
+            .output()
+            .unwrap();
+        let err = String::from_utf8_lossy(&piped.stderr);
+        assert!(
+            !piped.status.success() && err.contains("use --yes"),
+            "{err}"
+        );
+        let text = fs::read_to_string(&list).unwrap();
+        let import = ["state", "import", "--yes", &list];
+        assert_eq!(service(peer, &import).0, Some(0));
+        fs::write(&list, text.lines().next().unwrap()).unwrap();
+        let (code, _, err) = service(peer, &import);
+        assert!(
+            code == Some(1) && err.contains("1 pin, and its backup had 2"),
+            "{err}"
+        );
+        assert_eq!(service(peer, &["state", "export"]).1.lines().count(), 2);
+    });
+}
+
+#[test]
 fn export_import_round_trip() {
     run_test(async {
         let mut cluster = Cluster::start(Setup::with_peers(3)).await;

@@ -4,11 +4,14 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
     fs::File,
-    io::{self, Read},
+    io::{self, BufRead, BufReader},
     path::Path,
 };
 
-use ipfs_cluster_ctl::{client::Error, files::summary::has_other_records};
+use ipfs_cluster_ctl::{
+    client::Error,
+    files::summary::{ListHash, has_other_records},
+};
 use ipfs_cluster_protocol::{
     api::{
         backup::{
@@ -28,7 +31,6 @@ use ipfs_cluster_protocol::{
     tenant::{Tenant, command_of},
     units::format_count,
 };
-use sha2::{Digest, Sha256};
 
 use super::{BackupArgs, RestoreArgs, companion::Companion, former::Lists, is_stream, with_suffix};
 use crate::{
@@ -103,18 +105,15 @@ pub(super) fn set_aside(args: &BackupArgs) -> Result<(), CommandError> {
 
 /// Returns the number of pins in a file and its hash.
 fn examine_pins(path: &Path) -> io::Result<(u64, String)> {
-    let (mut file, mut hasher, mut lines) = (File::open(path)?, Sha256::new(), 0);
-    let mut buffer = vec![0; 64 * 1024];
-    let mut is_array = None;
-    while let read @ 1.. = file.read(&mut buffer)? {
-        is_array.get_or_insert_with(|| export::is_array(&decode_file(&buffer[..read])));
-        hasher.update(&buffer[..read]);
-        lines += buffer[..read].iter().filter(|byte| **byte == b'\n').count() as u64;
-    }
-    if is_array == Some(true) {
+    let hash = ListHash::default();
+    let mut file = BufReader::with_capacity(64 * 1024, hash.reader(File::open(path)?));
+    let is_array = export::is_array(file.fill_buf()?);
+    io::copy(&mut file, &mut io::sink())?;
+    let (mut lines, sha256) = hash.finish();
+    if is_array {
         lines = export::parse_reader(File::open(path)?).flatten().count() as u64;
     }
-    Ok((lines, hex::encode(hasher.finalize())))
+    Ok((lines, sha256))
 }
 
 /// Compares a piped list with the summary of its records after its end, and warns of a difference.
@@ -153,16 +152,18 @@ pub(in crate::cmd) fn read_records(path: &Path) -> Result<RecordBackup, CommandE
     parse_records(path)?.map_err(|damage| FILE.invalid(path, damage))
 }
 
-/// Returns the result of [`has_other_records`]. Operators may delete lines, so a difference is no error.
+/// Returns the result of [`has_other_records`]. A difference only gives a warning, because operators may delete lines.
 pub(in crate::cmd) fn warn_of_other_records(path: &Path, backup: &RecordBackup) -> Option<bool> {
     let differs = has_other_records(backup)?;
     if differs {
-        eprintln!(
-            "warning: {} was edited after the backup: it has {}, and the backup had {}",
-            path.display(),
-            counted(backup.records.len() as u64, "record"),
-            format_count(backup.summary.records.unwrap_or_default())
-        );
+        let count = backup.records.len() as u64;
+        let numbers = backup.summary.records.filter(|written| *written != count);
+        let numbers = numbers.map(|written| {
+            let (records, written) = (counted(count, "record"), format_count(written));
+            format!(": it has {records}, and the backup had {written}")
+        });
+        let (path, numbers) = (path.display(), numbers.unwrap_or_default());
+        eprintln!("warning: {path} was changed after the backup{numbers}");
     }
     Some(differs)
 }
@@ -228,7 +229,10 @@ pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<(RecordBackup, Fi
     };
     let path = path.display();
     if args.records.is_none() && !backup.records.is_empty() {
-        eprintln!("warning: ignoring {path} with its tokens; to restore it, add --records {path}");
+        let kinds = count_kinds(backup.records.iter()).into_iter();
+        let kinds = Vec::from_iter(kinds.map(|(kind, count)| counted(count, kind))).join(", ");
+        let kinds = printable(&kinds);
+        eprintln!("warning: ignoring {path} with its {kinds}; to restore it, add --records {path}");
     }
     let fit = match args.records {
         Some(_) => Fit::Unchecked,

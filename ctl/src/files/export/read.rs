@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 use super::{BACKUPS, ExportError, FORMAT, FileError, MANIFEST, Manifest, PINS, RECORDS};
 
 const MANIFEST_BYTES_MAX: u64 = 256 * 1024 * 1024;
-pub(super) const RECORDS_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+pub(in crate::files) const RECORDS_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 const CHANGED: &str = "the file was cut off, edited or damaged";
 
 /// Backup whose files are intact.
@@ -146,7 +146,7 @@ pub fn read_manifest(dir: &Path) -> Result<Option<Manifest>, ExportError> {
     }
 }
 
-pub(super) fn read_file(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+pub(in crate::files) fn read_file(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if File::open(path)?
         .take(bytes_max + 1)
