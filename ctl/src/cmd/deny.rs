@@ -20,12 +20,12 @@ use ipfs_cluster_protocol::{
     units::format_count,
 };
 
-use super::{CommandContext, pin_names::is_only_name, read_input};
+use super::{CommandContext, parse_link, pin_names::is_name, read_input};
 use crate::{
     args::help,
     exit::{CommandError, ExitReason},
     output::{
-        Encoding, Text, format_time,
+        Encoding, Text, format_time, report_failure,
         table::{Align, Table, printable},
         units::counted,
     },
@@ -250,10 +250,23 @@ impl CommandContext {
 
     /// Replaces the names of pins by their CIDs, and prints these, because a rule stores only a hash.
     async fn replace_names(&self, rules: &mut [String], unpins: bool) -> Result<(), CommandError> {
-        // A path needs no slash at its start.
-        let is_name = |rule: &&mut String| is_only_name(rule) && !rule.contains('/');
-        for rule in rules.iter_mut().filter(is_name) {
-            let cid = self.cid(rule).await?;
+        let is_other = |rule: &&mut String| !rule.starts_with('/') && parse_link(rule).is_err();
+        for rule in rules.iter_mut().filter(is_other) {
+            // Anybody who may pin could give a pin a valid rule as its name.
+            let checked = self.client.check_denied(rule).await;
+            if !checked.is_err_and(|error| error.status() == 400) {
+                continue;
+            }
+            let cid = match self.cid(rule).await {
+                Ok(cid) => cid,
+                // The peer then explains the forms of rules.
+                Err(error) => {
+                    if is_name(rule) {
+                        report_failure(&error, None);
+                    }
+                    continue;
+                }
+            };
             let meaning = format!("\"{}\" stands for {cid}", printable(rule));
             if unpins {
                 let text = format!("--unpin has no undo, and takes no name: {meaning}");

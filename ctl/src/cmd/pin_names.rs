@@ -95,11 +95,6 @@ pub(super) fn is_name(text: &str) -> bool {
     text.len() < CID_BYTES_MIN && !text.starts_with('/') && !text.contains(':')
 }
 
-/// Returns whether a text can only be a name.
-pub(super) fn is_only_name(text: &str) -> bool {
-    is_name(text) && parse_link(text).is_err()
-}
-
 /// Returns the error for a text that is neither a link nor a name. `list` is the command that shows the names.
 pub(super) fn unknown_name(
     text: &str,
@@ -314,14 +309,13 @@ impl CommandContext {
         let text = printable(&format!(
             "\"{name}\" is the name of a folder or a site, which has versions"
         ));
-        let other = "use NAME@VERSION of a folder, or a CID from `ipfs-cluster-ctl folder history`, `site history` or `pin ls`";
-        let hint = match self.only_reads {
-            true => format!(
+        let other = "use NAME@latest or NAME@VERSION of a folder, or a CID from `ipfs-cluster-ctl folder history`, `site history` or `pin ls`";
+        let hint = match (self.unpins, self.only_reads) {
+            (true, _) => "to remove it, run `ipfs-cluster-ctl folder rm NAME[@VERSION]` or `site rm NAME`; for another pin, use a CID from `pin ls`".to_owned(),
+            (false, true) => format!(
                 "{other}; with `status` and `verify`, --name NAME selects all pins that `pin ls` shows under this name"
             ),
-            false => format!(
-                "{other}; to remove it, run `ipfs-cluster-ctl folder rm NAME[@VERSION]` or `site rm NAME`"
-            ),
+            (false, false) => other.to_owned(),
         };
         CommandError::local("selecting the pin", text).with_hint(hint)
     }

@@ -73,10 +73,14 @@ impl Table {
 
     /// Returns the lines that can be printed before the last row, so that the memory does not grow with the rows.
     pub(crate) fn ready(&mut self) -> String {
-        match self.widths.is_some() || self.rows.len() > MEASURED_ROWS {
+        match self.is_long() {
             true => self.render(),
             false => String::new(),
         }
+    }
+
+    fn is_long(&self) -> bool {
+        self.widths.is_some() || self.rows.len() > MEASURED_ROWS
     }
 
     /// Returns the position of the CIDs if they have no space.
@@ -177,6 +181,8 @@ impl Table {
 
     /// Returns the remaining lines.
     pub(crate) fn render(&mut self) -> String {
+        // In a long table, any name can repeat in another part.
+        let is_part = self.is_long();
         let widths = self.widths.take().unwrap_or_else(|| self.measure());
         let is_rigid = self.columns.iter().all(|(_, steps)| steps.is_empty());
         if is_rigid && self.rows.len() > 1 && self.excess(&widths) > 0 {
@@ -194,7 +200,8 @@ impl Table {
             out.push('\n');
             // Only its CID selects a row whose name repeats.
             if let Some(cid) = self.hidden_cids(&widths).and_then(|at| row.get(at))
-                && names[&cells.first()] > 1
+                && (is_part || names[&cells.first()] > 1)
+                && cid != CID.0
             {
                 out = out + GAP + cid + "\n";
             }
@@ -286,6 +293,17 @@ same   today
 note: ";
         let text = Table::of(&[NAME, ADDED, CID], 16, rows.into_iter());
         assert!(text.starts_with(expected), "{text}");
+    }
+
+    #[test]
+    fn long_table_shows_each_cid_without_the_column() {
+        let (mut table, mut text) = (Table::within(&[NAME, CID], 16), String::new());
+        for number in 0..MEASURED_ROWS + 2 {
+            table.row([(number % MEASURED_ROWS).to_string(), "c".repeat(12)]);
+            text += &table.ready();
+        }
+        assert!(text.starts_with("NAME\n0\n  cccc"), "{text}");
+        assert_eq!(text.matches("\n  c").count(), MEASURED_ROWS + 2);
     }
 
     #[test]

@@ -329,7 +329,7 @@ pub(super) fn bandwidth(traffic: &Bandwidth, width: usize) -> String {
             it.rate_out as u64,
         ];
         Vec::from_iter(
-            [printable(protocol)]
+            [or_dash(Some(printable(protocol)))]
                 .into_iter()
                 .chain(sizes.map(format_size)),
         )

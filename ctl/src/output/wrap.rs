@@ -18,14 +18,14 @@ fn indentation(line: &str) -> usize {
     }
 }
 
-/// Splits a line at its spaces, apart from those in a command. Without backticks, a command ends with its clause.
+/// Splits a line at its spaces, apart from those in a command. Without quotation marks, a command ends with its clause.
 fn pieces(line: &str) -> impl Iterator<Item = &str> {
     let (mut is_quoted, mut is_command, mut rest) = (false, false, line);
     std::iter::from_fn(move || {
         let mut len = 0;
         for word in rest.split_inclusive(' ') {
             len += word.len();
-            is_quoted ^= word.matches('`').count() % 2 == 1;
+            is_quoted ^= word.matches(['`', '"']).count() % 2 == 1;
             is_command |= !is_quoted && word.starts_with("ipfs-cluster-");
             is_command &= !word.trim_end().ends_with([',', ';']);
             if !is_quoted && !is_command {
@@ -81,5 +81,9 @@ mod tests {
         let text = "next: use `pin rm a` or run: ipfs-cluster-ctl repair resume, or wait\n";
         let expected = "next: use\n  `pin rm a` or\n      run:\n  ipfs-cluster-ctl repair resume,\n      or wait\n";
         assert_eq!(wrap(text, 15), expected);
+        assert_eq!(
+            wrap("then run \"pin rm a\"", 12),
+            "then run\n  \"pin rm a\"\n"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The command line as people use it: names, tables, one form of JSON, backups and a saved connection.
+//! The command line as people use it: names, backups and a saved connection.
 
 use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
@@ -10,27 +10,6 @@ use crate::{
     owners::{assert_prints, run},
     run_test,
 };
-
-/// Returns the output of a command on a terminal with this number of columns.
-pub(crate) fn on_terminal(peer: &Peer, columns: usize, command: &str) -> String {
-    let (ctl, port) = (binary::ctl(), peer.rest_port());
-    let line = format!(
-        "stty cols {columns} rows 40; '{}' --host 127.0.0.1:{port} {command} 2>/dev/null",
-        ctl.display()
-    );
-    let output = Command::new("script")
-        .args(["-qec", &line, "/dev/null"])
-        .env("NO_COLOR", "1")
-        .output()
-        .unwrap();
-    let text = String::from_utf8(output.stdout).unwrap().replace('\r', "");
-    assert!(output.status.success(), "{command}: {text}");
-    assert!(
-        text.lines().all(|line| line.chars().count() <= columns),
-        "{text}"
-    );
-    text
-}
 
 #[test]
 fn unique_name_stands_for_its_cid() {
@@ -114,7 +93,11 @@ fn sites_and_names_take_versions_and_paths() {
         run(peer, 0, "name publish --key blog docs@1");
         assert_prints(peer, 0, "name ls", &[root.trim()]);
         run(peer, 0, &format!("pin add --name other {}", root.trim()));
-        assert_prints(peer, 1, "site set a.test docs", &["which has versions"]);
+        let (code, _, err) = peer.ctl(&["site", "set", "a.test", "docs"]);
+        assert!(
+            code == 1 && err.contains("NAME@latest") && !err.contains("folder rm"),
+            "{err}"
+        );
         run(peer, 0, "site set a.test docs@1/www");
         assert_prints(peer, 0, "site ls", &[&format!("{}/www", root.trim())]);
         assert_prints(
@@ -127,7 +110,7 @@ fn sites_and_names_take_versions_and_paths() {
 }
 
 #[test]
-fn ended_versions_that_names_keep_do_not_hide_their_folder() {
+fn ended_versions_do_not_hide_their_folder() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
@@ -164,10 +147,20 @@ fn rules_take_names_but_no_unpin_without_an_undo() {
         let peer = &cluster.peers[0];
         let cid = add(peer, "name=leak", b"secret").await;
         assert_prints(peer, 1, "deny add --unpin leak", &["has no undo", &cid]);
-        assert_prints(peer, 1, "deny add typo", &["no pin is named \"typo\""]);
+        assert_prints(
+            peer,
+            2,
+            "deny add typo",
+            &["no pin is named \"typo\"", "/ipns/NAME"],
+        );
+        add(peer, "name=ipns/a.test", b"other").await;
+        let long = "dir/a:".repeat(10);
+        add(peer, &format!("name={long}"), b"long").await;
+        run(peer, 0, &format!("deny check {long}"));
         run(peer, 0, "deny check leak");
         assert_prints(peer, 0, "deny add leak ipns/a.test", &[&cid]);
         run(peer, 4, &format!("deny check {cid}"));
+        run(peer, 4, "deny check /ipns/a.test");
         run(peer, 0, "deny rm leak");
         assert_eq!(run(peer, 0, "cat leak"), "secret");
     });
@@ -283,6 +276,15 @@ fn check_finds_a_changed_list_of_pins() {
             &["1 pin", "is unchanged", "has no content"],
         );
         assert_prints(peer, 1, &format!("{check} --records missing"), &["missing"]);
+        assert_prints(
+            peer,
+            1,
+            &format!("{check}.records"),
+            &[&format!("{check}`")],
+        );
+        let text = fs::read_to_string(&list).unwrap();
+        fs::write(&list, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+        run(peer, 0, &check);
         fs::write(&list, "").unwrap();
         assert_prints(peer, 4, &check, &["it has 0 pins, and the backup had 1"]);
         fs::remove_file(format!("{list}.records")).unwrap();
@@ -296,12 +298,10 @@ fn check_finds_a_changed_list_of_pins() {
             .unwrap()
             .unwrap()
             .path();
-        let (_, report, _) = peer.ctl(&[
-            "backup",
-            "--check",
-            part.join("pins.ndjson").to_str().unwrap(),
-        ]);
-        assert!(!report.contains("is unchanged"), "{report}");
+        let check = format!("backup --check {}/pins.ndjson", part.display());
+        assert_prints(peer, 1, &check, &["check all runs"]);
+        let check = format!("backup --check {} --records {list}", copy.display());
+        assert_prints(peer, 1, &check, &["--records applies only"]);
     });
 }
 
@@ -438,11 +438,15 @@ fn check_finds_changed_records() {
         let mut former: Value = serde_json::from_str(summary).unwrap();
         let fields = former.as_object_mut().unwrap();
         fields.retain(|key, _| !key.starts_with("records"));
-        let former = former.to_string();
+        let (former, later) = (
+            former.to_string(),
+            summary.replace("\"index\":", "\"index\":9"),
+        );
         for (lines, code, verdict) in [
             (&[summary, b, a][..], 0, "unchanged"),
             (&[a, b, &former], 0, "unchecked"),
             (&[a, b], 4, "damaged"),
+            (&[a, b, &later], 4, "changed"),
             (&[a, a, summary], 4, "changed"),
             (&[a, summary], 4, "changed"),
         ] {
@@ -458,135 +462,16 @@ fn check_finds_changed_records() {
         }
         let warning = "it has 1 record, and the backup had 2";
         assert_prints(peer, 0, &format!("restore {list}"), &[warning]);
-    });
-}
-
-#[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "requires script of util-linux")]
-fn table_of_pins_tells_versions_apart() {
-    run_test(async {
-        let cluster = Cluster::start(Setup::with_peers(1)).await;
-        let (peer, folder) = (&cluster.peers[0], tempfile::tempdir().unwrap());
-        for text in ["one", "two"] {
-            fs::write(folder.path().join("file"), text).unwrap();
-            let save = format!("folder save {} work", folder.path().display());
-            run(peer, 0, &save);
-        }
-        assert_prints(peer, 0, "status work@1", &["PINNED"]);
-        assert_prints(peer, 1, "pin rm work@1", &["folder rm work@1`"]);
-        assert_prints(peer, 1, "pin rm work@latest", &["folder rm work@NUMBER"]);
-        let table = on_terminal(peer, 120, "pin ls");
-        assert!(
-            table.contains("work@1 ") && table.contains("work@2 "),
-            "{table}"
-        );
-        assert!(on_terminal(peer, 80, "folder history work").contains("shows the CIDs"));
-        assert!(on_terminal(peer, 60, "folder ls").contains("\nwork "));
-        run(peer, 0, "folder rm work");
-        let table = on_terminal(peer, 80, "trash ls");
-        assert!(
-            table.contains("work@1 ") && table.contains("work@2 "),
-            "{table}"
-        );
-    });
-}
-
-#[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "requires script of util-linux")]
-fn terminal_gets_tables_and_json_has_one_form() {
-    run_test(async {
-        let cluster = Cluster::start(Setup::with_peers(2)).await;
-        let peer = &cluster.peers[0];
-        let cid = add(
-            peer,
-            &format!("name={}", "long-".repeat(30)),
-            &[7; 2_000_000],
-        )
-        .await;
-        add(peer, "name=a%1B%5B2J%E2%80%AEb", b"escape").await;
-        cluster.wait_for_status(0, &cid, "pinned", 2).await;
-        for (columns, command, texts) in [
-            (
-                120,
-                "pin ls",
-                &["NAME", "2.0 MB", &cid, "a [2J b", "\n2 pins, 2.0 MB\n"][..],
-            ),
-            (
-                60,
-                "status",
-                &["long-long-", "2 pinned", "\n2 pins, 2.0 MB\n"],
-            ),
-            (80, "peers ls", &["peer2", "\n2 peers, "]),
-            (120, &format!("pin rm {cid}"), &[]),
-            (
-                80,
-                "ipfs gc",
-                &["REMOVED BLOCKS", " removed, 855 kB freed\n"],
-            ),
-        ] {
-            let text = on_terminal(peer, columns, command);
-            assert!(texts.iter().all(|part| text.contains(part)), "{text}");
-        }
-        run(peer, 0, "key gen blog");
-        run(peer, 0, "tenant create acme");
-        run(peer, 0, "site set a.test /ipns/b.test");
-        for command in ["key ls", "--help"] {
-            on_terminal(peer, 80, command);
-        }
-        run(peer, 0, "deny add /ipns/c.test /ipns/d.test");
-        for (command, name) in [("tenant rm acme", "acme"), ("site rm a.test", "a.test")] {
-            let args = Vec::from_iter(command.split(' ').chain(["--json"]));
-            assert_eq!(peer.ctl(&args).1, format!("{{\"removed\":\"{name}\"}}\n"));
-        }
-        for (command, lines) in [
-            ("pin ls", 1),
-            ("peers ls", 2),
-            ("key ls", 1),
-            ("health metrics", 4),
-            ("site ls", 0),
-            ("overview", 1),
-            ("health ready", 1),
-            ("health ready --wait", 1),
-            ("health ready -w", 1),
-            ("health ready --wait 1m", 1),
-            ("health ready --wait=1m", 1),
-            ("deny ls", 2),
-            ("health graph", 1),
-        ] {
-            let text = run(peer, 0, &format!("{command} --json"));
-            let objects = text
-                .lines()
-                .map(|line| serde_json::from_str::<Value>(line).unwrap());
-            assert_eq!(
-                objects.filter(Value::is_object).count(),
-                lines,
-                "{command}: {text}"
-            );
-        }
-    });
-}
-
-#[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "requires script of util-linux")]
-fn reports_fit_a_narrow_terminal() {
-    run_test(async {
-        let cluster = Cluster::start(Setup::with_peers(2)).await;
-        let peer = &cluster.peers[0];
-        let first = add(peer, "name=same-photos&cid-version=1", b"first").await;
-        add(peer, "name=same-photos&cid-version=1", b"second").await;
-        cluster.wait_for_status(0, &first, "pinned", 2).await;
-        for (command, text) in [
-            ("pin ls", &*format!("\n  {first}\n")),
-            (&format!("pin explain {first}"), "cause: "),
-            ("overview", "only one of two peers votes"),
-            ("events", "peer2"),
-            ("health bandwidth", "PROTOCOL"),
-            ("health metrics ping", "\npeer1 "),
-            ("add --only-hash - </dev/null", "hashed "),
-        ] {
-            let shown = on_terminal(peer, 80, command);
-            assert!(shown.contains(text), "{shown}");
-        }
+        let copy = peer.dir.join("copy");
+        add(peer, "name=a", b"first").await;
+        run(peer, 0, &format!("backup --content {}", copy.display()));
+        let mut runs = fs::read_dir(copy.join("backups")).unwrap();
+        let dir = runs.next().unwrap().unwrap().path();
+        let path = dir.join("pins.ndjson.records");
+        let text = fs::read_to_string(&path).unwrap();
+        fs::write(&path, text.split_once('\n').unwrap().1).unwrap();
+        let restore = format!("restore {}", dir.display());
+        assert_prints(peer, 4, &restore, &[warning, "may lack records"]);
     });
 }
 
@@ -649,6 +534,7 @@ fn restore_takes_each_kind_of_backup() {
         assert!(run(old, 0, "pin ls -q").contains(&first));
         let restore = format!("restore --only a,{second} {copy}");
         assert_prints(old, 1, &restore, &["either CIDs or one name"]);
+        run(old, 1, &format!("restore --only= {copy}"));
 
         let dir = old.dir.join("docs");
         fs::create_dir(&dir).unwrap();

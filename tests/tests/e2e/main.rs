@@ -78,6 +78,7 @@ mod startup_errors;
 mod stored_data;
 mod stores;
 mod tenants;
+mod terminal;
 mod timing;
 mod traces;
 mod trash;

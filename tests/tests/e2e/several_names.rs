@@ -15,11 +15,10 @@ use std::{
 use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, random_cid};
 
 use crate::{
-    add,
-    command_line::on_terminal,
-    get,
+    add, get,
     owners::{assert_prints, run},
     run_test,
+    terminal::on_terminal,
     trash::undo_in,
 };
 

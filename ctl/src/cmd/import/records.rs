@@ -26,6 +26,14 @@ pub(super) fn report_revoked(tokens: &[String], pins: &Path, account: &mut Accou
     }
 }
 
+/// Adds a gap if a file of records is not the one that was written.
+pub(super) fn report_other_records(path: &Path, backup: &RecordBackup, account: &mut Account) {
+    if warn_of_other_records(path, backup) == Some(true) {
+        let problem = format!("{} may lack records of its backup", path.display());
+        account.add_gap(0, problem, "use an unchanged copy of the backup");
+    }
+}
+
 /// Adds a gap if the cluster lacks records of a backup, or has other ones. `pins` is its file.
 pub(super) async fn compare_records(
     client: &Client,
@@ -65,7 +73,7 @@ pub(super) async fn compare_backup(
         return Ok(());
     }
     let backup = read_records(&path)?;
-    warn_of_other_records(&path, &backup);
+    report_other_records(&path, &backup, account);
     if let unread @ 1.. = backup.summary.pins.saturating_sub(entries) {
         let problem = format!(
             "{} lacks {} of its backup",

@@ -402,7 +402,7 @@ impl CommandContext {
                 && !self.is_tenant().await
             {
                 eprintln!(
-                    "warning: the new version has {}, because a deployment inherits no options; restore them with --replication or --on of `ipfs-cluster-ctl pin set {root}`",
+                    "warning: the new version has {}, because a deployment inherits no options; restore them with `ipfs-cluster-ctl pin set {root}`",
                     printable(&weaker)
                 );
             }

@@ -456,7 +456,7 @@ fn pause_reason(paused_until: Option<Timestamp>, guard: Option<&RepairPause>) ->
     }
     guard.map_or(String::new(), |RepairPause { reason, peers }| {
         let peers: Vec<String> = peers.iter().map(ToString::to_string).collect();
-        format!("{reason}: {}", peers.join(", "))
+        format!("{reason}; missing: {}", peers.join(", "))
     })
 }
 

@@ -6,7 +6,7 @@ use futures::TryStreamExt;
 use ipfs_cluster_ctl::client::BulkMode;
 use ipfs_cluster_ctl::files::{
     archives::walk::{Subtree, Walk},
-    export::PINS,
+    export::{PINS, RECORDS},
     pin_list::{Selection, is_stand_in},
 };
 use ipfs_cluster_protocol::{
@@ -39,7 +39,7 @@ use crate::{
         export::scan_content,
         import::{
             account::{Account, LeftOut},
-            records::{compare_records, report_revoked},
+            records::{compare_records, report_other_records, report_revoked},
         },
         list::Entry,
     },
@@ -540,7 +540,8 @@ impl CommandContext {
             return Ok(true);
         }
         let options = restore_options(job);
-        let pins = export.backup.dir.join(PINS);
+        let [pins, saved] = [PINS, RECORDS].map(|name| export.backup.dir.join(name));
+        report_other_records(&saved, &export.backup.records, account);
         if lacks_pins && let Some((problem, next)) = hold_back_catalogs(&mut records) {
             account.add_gap(0, problem, next);
         }

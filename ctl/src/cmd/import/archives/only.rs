@@ -13,6 +13,7 @@ use ipfs_cluster_protocol::{
     api::{
         backup::{RecordBackup, SavedRecord},
         claim::ClaimInfo,
+        link::ContentLink,
         pin::Pin,
         selection::PinConditions,
     },
@@ -32,7 +33,7 @@ use super::{Export, exports::is_unfinished};
 use crate::{
     cmd::{
         CommandContext, parse_link,
-        pin_names::is_only_name,
+        pin_names::is_name,
         selection::{name_conditions, parse_pair},
         status::progress_bar,
     },
@@ -320,7 +321,14 @@ impl OnlyFlags {
         }
         let problem = match cid {
             Some(cid) => format!("this run of the backup has no pin {cid}"),
-            None => "no pin of this run of the backup has these conditions".to_owned(),
+            None => match self.only.first().filter(|text| !is_name(text)) {
+                Some(text) if let Err(invalid) = text.parse::<ContentLink>() => {
+                    format!(
+                        "no pin of this run of the backup has this name, and it is not a CID: {invalid}"
+                    )
+                }
+                _ => "no pin of this run of the backup has these conditions".to_owned(),
+            },
         };
         let wanted = Wanted {
             cids: HashSet::from_iter(cid),
@@ -345,8 +353,13 @@ impl OnlyFlags {
     /// A name selects within the backup, because it can stand for other content in the cluster.
     fn name_and_links(&self) -> Result<(Option<&str>, &[String]), CommandError> {
         match &self.only[..] {
-            [name] if is_only_name(name) => Ok((Some(name), &[])),
-            texts if texts.iter().any(|text| is_only_name(text)) => {
+            // An unset variable of a script would select the pins without a name.
+            [name] if parse_link(name).is_err() && !name.is_empty() => Ok((Some(name), &[])),
+            texts
+                if texts
+                    .iter()
+                    .any(|text| is_name(text) && parse_link(text).is_err()) =>
+            {
                 Err(refused("--only takes either CIDs or one name")
                     .with_hint("repeat the command for each name, or use --only-name"))
             }
