@@ -4,7 +4,6 @@ mod check;
 mod companion;
 mod earlier;
 mod former;
-mod links;
 mod records;
 mod unfinished;
 
@@ -19,6 +18,7 @@ use futures::{StreamExt, stream::BoxStream};
 use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_ctl::files::{
     export::{BACKUPS, MANIFEST, export_of_backup},
+    links::{SUFFIXES, is_stream, open_stream, place_of_backup, target},
     partial_file::{PartialFile, with_suffix},
     pin_list::{ListError, ListWriter, Selection},
     summary::{self, ListHash},
@@ -34,12 +34,10 @@ use serde::Serialize;
 
 use self::{
     former::{FormerFiles, Lists},
-    links::{is_stream, open_stream, target},
     records::Fit,
     unfinished::Unfinished,
 };
 pub(super) use self::{
-    links::place_of_backup,
     records::{drop_unrestorable, hold_back_catalogs, read_records, warn_of_other_records},
     unfinished::whole_restore,
 };
@@ -53,9 +51,6 @@ use crate::{
     exit::{CommandError, ExitReason},
     output::{self, Text, advice::shell_word, units::counted},
 };
-
-/// Ends of the default names of the parts of a backup.
-const SUFFIXES: [&str; 5] = [".records", ".sites", ".names", ".deny", ""];
 
 /// Arguments of `backup`.
 #[derive(Debug, clap::Args)]

@@ -261,7 +261,14 @@ impl CommandContext {
                 Ok(cid) => cid,
                 // The peer then explains the forms of rules.
                 Err(error) => {
-                    if is_name(rule) {
+                    let is_unknown = matches!(
+                        error,
+                        CommandError::Local {
+                            action: "parsing cid",
+                            ..
+                        }
+                    );
+                    if is_name(rule) || !is_unknown {
                         report_failure(&error, None);
                     }
                     continue;

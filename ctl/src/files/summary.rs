@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 
 use super::{
     export::{RECORDS_BYTES_MAX, read_file},
+    links::place_of_backup,
     partial_file::with_suffix,
 };
 
@@ -103,12 +104,16 @@ pub fn has_other_records(backup: &RecordBackup) -> Option<bool> {
     (!written.is_empty()).then(|| *written != hash_records(backup))
 }
 
-/// Returns the number of pins that a list had, if readable records are next to it.
-#[must_use]
-pub fn saved_pins(list: &Path) -> Option<u64> {
-    let path = Some(with_suffix(list, ".records")).filter(|path| path.is_file())?;
-    let text = read_file(&path, RECORDS_BYTES_MAX).ok()?;
-    Some(RecordBackup::parse(&decode_file(&text)).ok()?.summary.pins)
+/// Returns the number of pins that a list had, or 0 if no records are next to it. Fails if these are unreadable.
+pub fn saved_pins(list: &Path) -> Result<u64, String> {
+    let path = with_suffix(&place_of_backup(list), ".records");
+    if !path.is_file() {
+        return Ok(0);
+    }
+    let text = read_file(&path, RECORDS_BYTES_MAX).map_err(|error| error.to_string());
+    let backup = text.and_then(|text| RecordBackup::parse(&decode_file(&text)));
+    let backup = backup.map_err(|cause| format!("{}: {cause}", path.display()))?;
+    Ok(backup.summary.pins)
 }
 
 #[cfg(test)]

@@ -38,9 +38,7 @@ use self::{
     pin_list::PinList,
     transfer::{Totals, Transfer},
 };
-use super::{
-    CommandContext, CommandError, args::ReplaceKubo, recover::OwnerGuard, stdout, unchanged,
-};
+use super::{CommandContext, CommandError, args::ReplaceKubo, recover::OwnerGuard, stdout};
 
 fn failed(error: impl fmt::Display) -> CommandError {
     CommandError::new("replacing Kubo", printable(&error.to_string()))
@@ -112,7 +110,8 @@ impl CommandContext {
                 "The peer is running, and still uses Kubo. Stop the peer but not Kubo, and repeat \
                  this command with the same flags."
             );
-            return Ok(unchanged());
+            stdout::result(&serde_json::json!({ "changed": false }));
+            return Ok(ExitCode::SUCCESS);
         }
         self.switch(&kubo, &store, values, incomplete + lacking)
             .await

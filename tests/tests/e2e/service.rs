@@ -88,12 +88,20 @@ fn state_import_refuses_a_cut_list_and_pins_as_an_answer() {
         let import = ["state", "import", "--yes", &list];
         assert_eq!(service(peer, &import).0, Some(0));
         fs::write(&list, text.lines().next().unwrap()).unwrap();
-        let (code, _, err) = service(peer, &import);
+        let link = peer.dir.join("latest");
+        std::os::unix::fs::symlink(&list, &link).unwrap();
+        let (code, _, err) = service(peer, &["state", "import", "-y", link.to_str().unwrap()]);
         assert!(
             code == Some(1) && err.contains("1 pin, and its backup had 2"),
             "{err}"
         );
         assert_eq!(service(peer, &["state", "export"]).1.lines().count(), 2);
+        fs::write(format!("{list}.records"), "").unwrap();
+        assert!(
+            service(peer, &import)
+                .2
+                .contains("unknown whether the list is complete")
+        );
     });
 }
 

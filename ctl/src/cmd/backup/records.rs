@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
     fs::File,
-    io::{self, BufRead, BufReader},
+    io,
     path::Path,
 };
 
@@ -106,11 +106,10 @@ pub(super) fn set_aside(args: &BackupArgs) -> Result<(), CommandError> {
 /// Returns the number of pins in a file and its hash.
 fn examine_pins(path: &Path) -> io::Result<(u64, String)> {
     let hash = ListHash::default();
-    let mut file = BufReader::with_capacity(64 * 1024, hash.reader(File::open(path)?));
-    let is_array = export::is_array(file.fill_buf()?);
+    let (shape, mut file) = export::Shape::read(hash.reader(File::open(path)?))?;
     io::copy(&mut file, &mut io::sink())?;
     let (mut lines, sha256) = hash.finish();
-    if is_array {
+    if shape.is_array() {
         lines = export::parse_reader(File::open(path)?).flatten().count() as u64;
     }
     Ok((lines, sha256))

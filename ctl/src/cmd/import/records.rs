@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use ipfs_cluster_ctl::{client::Client, files::partial_file::with_suffix};
+use ipfs_cluster_ctl::{
+    client::Client,
+    files::{links::place_of_backup, partial_file::with_suffix},
+};
 use ipfs_cluster_protocol::{
     api::backup::{RecordBackup, RestoreOptions},
     records::{Record, share::Share},
@@ -10,7 +13,7 @@ use ipfs_cluster_protocol::{
 
 use super::account::Account;
 use crate::{
-    cmd::backup::{drop_unrestorable, place_of_backup, read_records, warn_of_other_records},
+    cmd::backup::{drop_unrestorable, read_records, warn_of_other_records},
     exit::CommandError,
     output::{advice::shell_word, units::counted},
 };
@@ -26,9 +29,14 @@ pub(super) fn report_revoked(tokens: &[String], pins: &Path, account: &mut Accou
     }
 }
 
-/// Adds a gap if a file of records is not the one that was written.
-pub(super) fn report_other_records(path: &Path, backup: &RecordBackup, account: &mut Account) {
-    if warn_of_other_records(path, backup) == Some(true) {
+/// Adds a gap if a file of records is not the one that was written. `differs` decides for records without a hash.
+pub(super) fn report_other_records(
+    path: &Path,
+    backup: &RecordBackup,
+    differs: bool,
+    account: &mut Account,
+) {
+    if warn_of_other_records(path, backup).unwrap_or(differs) {
         let problem = format!("{} may lack records of its backup", path.display());
         account.add_gap(0, problem, "use an unchanged copy of the backup");
     }
@@ -73,7 +81,7 @@ pub(super) async fn compare_backup(
         return Ok(());
     }
     let backup = read_records(&path)?;
-    report_other_records(&path, &backup, account);
+    report_other_records(&path, &backup, false, account);
     if let unread @ 1.. = backup.summary.pins.saturating_sub(entries) {
         let problem = format!(
             "{} lacks {} of its backup",

@@ -52,17 +52,22 @@ impl Backup {
         })
     }
 
-    /// Like [`Self::open`], and also fails if the records differ from the hash in the name of the directory.
+    /// Like [`Self::open`], and also fails for [`Self::differs_from_name`].
     pub fn open_unchanged(dir: &Path) -> Result<Self, ExportError> {
         let backup = Self::open(dir)?;
-        let name = dir.file_name().unwrap_or_default().to_string_lossy();
-        let is_hash = |text: &&str| hex::decode(text).is_ok_and(|hash| hash.len() == 4);
-        match name.split_once("Z-").map(|(_, hash)| hash).filter(is_hash) {
-            Some(hash) if !backup.records_sha256.starts_with(hash) => {
-                Err(damaged(&dir.join(RECORDS), CHANGED))
-            }
-            _ => Ok(backup),
+        match backup.differs_from_name() {
+            true => Err(damaged(&dir.join(RECORDS), CHANGED)),
+            false => Ok(backup),
         }
+    }
+
+    /// Returns whether the records differ from the hash in the name of the directory.
+    #[must_use]
+    pub fn differs_from_name(&self) -> bool {
+        let name = self.dir.file_name().unwrap_or_default().to_string_lossy();
+        let is_hash = |text: &&str| hex::decode(text).is_ok_and(|hash| hash.len() == 4);
+        let hash = name.split_once("Z-").map(|(_, hash)| hash).filter(is_hash);
+        hash.is_some_and(|hash| !self.records_sha256.starts_with(hash))
     }
 
     pub fn pins(

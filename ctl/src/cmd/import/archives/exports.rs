@@ -536,12 +536,13 @@ impl CommandContext {
         (mut records, is_whole, lacks_pins): (RecordBackup, bool, bool),
         account: &mut Account,
     ) -> Result<bool, CommandError> {
+        let backup = &export.backup;
+        let [pins, saved] = [PINS, RECORDS].map(|name| backup.dir.join(name));
+        report_other_records(&saved, &backup.records, backup.differs_from_name(), account);
         if !is_whole && records.records.is_empty() {
             return Ok(true);
         }
         let options = restore_options(job);
-        let [pins, saved] = [PINS, RECORDS].map(|name| export.backup.dir.join(name));
-        report_other_records(&saved, &export.backup.records, account);
         if lacks_pins && let Some((problem, next)) = hold_back_catalogs(&mut records) {
             account.add_gap(0, problem, next);
         }

@@ -7,13 +7,16 @@ use std::{
     path::{self, Path, PathBuf},
 };
 
-use super::{SUFFIXES, with_suffix};
+use super::partial_file::with_suffix;
 
+/// Ends of the default names of the parts of a backup.
+pub const SUFFIXES: [&str; 5] = [".records", ".sites", ".names", ".deny", ""];
 /// Maximum number of links in a row, as in Linux.
 const LINKS_MAX: usize = 40;
 
 /// Returns the path to which a link leads, unless it passes a file descriptor, as `/dev/stdout` does.
-pub(super) fn target(link: &Path) -> PathBuf {
+#[must_use]
+pub fn target(link: &Path) -> PathBuf {
     let mut path = link.to_owned();
     for _ in 0..LINKS_MAX {
         let parent = path::absolute(&path).ok();
@@ -31,12 +34,13 @@ pub(super) fn target(link: &Path) -> PathBuf {
 }
 
 /// Returns whether a path stands for standard output, a pipe, a device or a file descriptor.
-pub(super) fn is_stream(path: &Path) -> bool {
+#[must_use]
+pub fn is_stream(path: &Path) -> bool {
     path == Path::new("-") || fs::symlink_metadata(target(path)).is_ok_and(|found| !found.is_file())
 }
 
 /// Opens a stream. The file behind a descriptor keeps what the shell has left in it.
-pub(super) fn open_stream(path: &Path) -> io::Result<File> {
+pub fn open_stream(path: &Path) -> io::Result<File> {
     let (file, output) = (File::options().append(true).open(path)?, io::stdout());
     let output = File::from(output.as_fd().try_clone_to_owned()?);
     let identity = |file: &File| file.metadata().map(|meta| (meta.dev(), meta.ino()));
@@ -48,7 +52,8 @@ pub(super) fn open_stream(path: &Path) -> io::Result<File> {
 }
 
 /// Returns the path next to which the other parts of a backup are: the target of a link, unless the link has them.
-pub(in crate::cmd) fn place_of_backup(pins: &Path) -> PathBuf {
+#[must_use]
+pub fn place_of_backup(pins: &Path) -> PathBuf {
     let mut suffixes = SUFFIXES.into_iter().filter(|suffix| !suffix.is_empty());
     match is_stream(pins)
         || suffixes.any(|suffix| fs::symlink_metadata(with_suffix(pins, suffix)).is_ok())
