@@ -9,11 +9,17 @@ mod automatic;
 mod erasure;
 mod marking;
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use ipfs_cluster_protocol::id::Cid;
-use tokio::{sync::OwnedMutexGuard, time::Instant};
+use tokio::{
+    sync::OwnedMutexGuard,
+    time::{Instant, timeout},
+};
 
 use self::marking::Marks;
 pub(super) use self::{automatic::run_automatic_gc, erasure::Erasure};
@@ -24,6 +30,9 @@ use super::{
     store::{BlockGroup, BlockStore},
 };
 use crate::{GcEvent, IpfsError, IpfsStream};
+
+/// Maximum time for which a collection or a removal waits for another one.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Removal of the unmarked blocks.
 struct Sweep {
@@ -75,14 +84,20 @@ impl Embedded {
             .boxed())
     }
 
+    /// Waits for the end of another collection or removal, which the node may have started by itself.
+    pub(super) async fn lock_gc(&self) -> Result<OwnedMutexGuard<()>, IpfsError> {
+        let locked = timeout(LOCK_TIMEOUT, self.gc_lock.clone().lock_owned()).await;
+        locked.map_err(|_| {
+            IpfsError::rejected("garbage collection is running; try again after its end")
+        })
+    }
+
     /// Removes the blocks that `mark` does not return. It gets the pins that the node is fetching.
     async fn sweep_unmarked(
         &self,
         mark: impl AsyncFnOnce(Vec<(Cid, PinDepth)>) -> Result<BlockFilter, IpfsError>,
     ) -> Result<IpfsStream<GcEvent>, IpfsError> {
-        let exclusive = self.gc_lock.clone().try_lock_owned();
-        let exclusive =
-            exclusive.map_err(|_| IpfsError::rejected("garbage collection is already running"))?;
+        let exclusive = self.lock_gc().await?;
         // Removing a block subtracts its size, so the size must be counted first.
         self.store.wait_until_counted().await?;
         // New pins protect their blocks from now on. Only the existing pins must be marked.

@@ -3,19 +3,15 @@
 //! A removal is a garbage collection that sweeps only these blocks. It marks all pins first, so it
 //! keeps whatever a collection keeps, except [loose blocks](super::gc_guard).
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use ipfs_cluster_protocol::{
     content::{Block, hash::inline_data},
     id::Cid,
 };
-use tokio::time::timeout;
 
 use super::{Embedded, gc_guard::cid_key};
 use crate::{GcEvent, IpfsError};
-
-/// Maximum time for which a removal waits for a garbage collection or another removal.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Result of removing a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,11 +41,7 @@ impl Embedded {
 
     /// Removes blocks that no pin and no upload needs. Returns a result for each CID.
     pub async fn remove_blocks(&self, cids: &[Cid]) -> Result<Vec<BlockRemoval>, IpfsError> {
-        let _exclusive = timeout(LOCK_TIMEOUT, self.gc_lock.lock())
-            .await
-            .map_err(|_| {
-                IpfsError::rejected("garbage collection is running; try again after its end")
-            })?;
+        let _exclusive = self.lock_gc().await?;
         self.store.wait_until_counted().await?;
         let (_run, unfinished) = self.store.gc_guard().begin_removal();
         self.store.read_all_packs().await?;

@@ -341,14 +341,18 @@ async fn gc_follows_node_also_linked_as_raw() {
 }
 
 #[tokio::test]
-async fn second_concurrent_gc_is_refused() {
+async fn second_gc_waits_for_the_first() {
     let dir = tempfile::tempdir().unwrap();
     let a = node(&dir).await;
     let first = a.collect_garbage().await.unwrap();
-    let error = a.collect_garbage().await.err().unwrap().to_string();
-    assert_eq!(error, "garbage collection is already running");
+    tokio::time::pause();
+    let error = collect(&a).await.unwrap_err().to_string();
+    assert!(error.contains("garbage collection is running"), "{error}");
+    tokio::time::resume();
+    let mut second = Box::pin(collect(&a));
+    assert!(futures::poll!(&mut second).is_pending());
     drop(first);
-    collect(&a).await.unwrap();
+    second.await.unwrap();
 }
 
 #[tokio::test]
