@@ -153,7 +153,7 @@ fn reports_fit_a_narrow_terminal() {
             ("events", "peer2"),
             ("health bandwidth", "PROTOCOL"),
             ("health metrics ping", "\npeer1 "),
-            ("add --only-hash - </dev/null", "hashed "),
+            ("add --only-hash Cargo.toml", "hashed "),
         ] {
             let shown = on_terminal(peer, 80, command);
             assert!(shown.contains(text), "{shown}");

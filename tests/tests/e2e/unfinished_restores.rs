@@ -109,7 +109,7 @@ fn whole_pipe_ends_the_warning_of_a_cut_one() {
             for (input, flags, code, is_unfinished) in [
                 (first, &[][..], 1, true),
                 (&array, &[], 1, true),
-                (list.trim_end(), &[], 0, true),
+                (&format!(" {list}"), &[], 0, true),
                 (&list, &["--sites", &sites], 0, true),
                 (&list, &[], 0, false),
             ] {
