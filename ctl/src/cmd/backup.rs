@@ -245,6 +245,10 @@ fn refuse_part(file: &Path, command: &str) -> Result<(), CommandError> {
 impl CommandContext {
     async fn check_backup(&self, args: &BackupArgs) -> Result<ExitReason, CommandError> {
         let failed = |text| CommandError::local("checking the backup", text);
+        if is_stream(&args.file) && !args.file.is_dir() {
+            let error = failed("a pipe cannot be checked".to_owned());
+            return Err(error.with_hint("save the list as a file first"));
+        }
         if let Err(error) = args.file.metadata() {
             return Err(failed(format!("{}: {error}", args.file.display())));
         }

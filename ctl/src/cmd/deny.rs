@@ -25,7 +25,7 @@ use crate::{
     args::help,
     exit::{CommandError, ExitReason},
     output::{
-        Encoding, Text, format_time, report_failure,
+        Encoding, Text, format_time,
         table::{Align, Table, printable},
         units::counted,
     },
@@ -259,20 +259,24 @@ impl CommandContext {
             }
             let cid = match self.cid(rule).await {
                 Ok(cid) => cid,
-                // The peer then explains the forms of rules.
-                Err(error) => {
-                    let is_unknown = matches!(
-                        error,
-                        CommandError::Local {
-                            action: "parsing cid",
-                            ..
-                        }
-                    );
-                    if is_name(rule) || !is_unknown {
-                        report_failure(&error, None);
+                // The peer explains a mistyped CID or link.
+                Err(CommandError::Local {
+                    action: "parsing cid",
+                    ..
+                }) if !is_name(rule) => continue,
+                Err(CommandError::Local { text, hint, .. }) => {
+                    let other = "for a site or a path, use /ipns/NAME or /ipfs/CID/PATH".to_owned();
+                    let hint = Some(Vec::from_iter(hint.into_iter().chain([other])).join("; "));
+                    // The peer has refused the text as a rule, which decides the exit code.
+                    let (code, message) = (400, format!("invalid rule: {text}"));
+                    return Err(Error::Api {
+                        code,
+                        message,
+                        hint,
                     }
-                    continue;
+                    .into());
                 }
+                Err(error) => return Err(error),
             };
             let meaning = format!("\"{}\" stands for {cid}", printable(rule));
             if unpins {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use ipfs_cluster_protocol::api::{
-    backup::RecordBackup,
+    backup::{BackupSummary, RecordBackup},
     input::{decode_file, file_reader},
 };
 use parking_lot::Mutex;
@@ -104,16 +104,16 @@ pub fn has_other_records(backup: &RecordBackup) -> Option<bool> {
     (!written.is_empty()).then(|| *written != hash_records(backup))
 }
 
-/// Returns the number of pins that a list had, or 0 if no records are next to it. Fails if these are unreadable.
-pub fn saved_pins(list: &Path) -> Result<u64, String> {
+/// Returns the summary in the records next to a list, if it has any. Fails if these are unreadable.
+pub fn of_list(list: &Path) -> Result<Option<BackupSummary>, String> {
     let path = with_suffix(&place_of_backup(list), ".records");
     if !path.is_file() {
-        return Ok(0);
+        return Ok(None);
     }
     let text = read_file(&path, RECORDS_BYTES_MAX).map_err(|error| error.to_string());
     let backup = text.and_then(|text| RecordBackup::parse(&decode_file(&text)));
     let backup = backup.map_err(|cause| format!("{}: {cause}", path.display()))?;
-    Ok(backup.summary.pins)
+    Ok(Some(backup.summary))
 }
 
 #[cfg(test)]

@@ -282,6 +282,7 @@ fn check_finds_a_changed_list_of_pins() {
             &format!("{check}.records"),
             &[&format!("{check}`")],
         );
+        assert_prints(peer, 1, "backup --check -", &["a pipe cannot"]);
         let text = fs::read_to_string(&list).unwrap();
         fs::write(&list, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
         run(peer, 0, &check);

@@ -66,7 +66,7 @@ fn changes_of_a_peer_print_one_object_with_json() {
 }
 
 #[test]
-fn state_import_refuses_a_cut_list_and_pins_as_an_answer() {
+fn state_import_refuses_incomplete_lists() {
     run_test(async {
         let mut cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &mut cluster.peers[0];
@@ -96,12 +96,12 @@ fn state_import_refuses_a_cut_list_and_pins_as_an_answer() {
             "{err}"
         );
         assert_eq!(service(peer, &["state", "export"]).1.lines().count(), 2);
+        let first = text.lines().next().unwrap();
+        fs::write(&list, format!("{first}\n{first}\n")).unwrap();
+        assert!(service(peer, &import).2.contains("may lack pins"));
         fs::write(format!("{list}.records"), "").unwrap();
-        assert!(
-            service(peer, &import)
-                .2
-                .contains("unknown whether the list is complete")
-        );
+        let (code, _, err) = service(peer, &import);
+        assert!(code == Some(1) && err.contains("unknown whether"), "{err}");
     });
 }
 

@@ -59,6 +59,10 @@ impl Text for ListReport {
         };
         let list = format!("The list of {}", counted(contents.pins, "pin"));
         let list = match self.file_of_pins {
+            // The numbers come from the records.
+            Verdict::Unchanged if self.file_of_records == Verdict::Changed => {
+                "The list of pins matches the hash in the records".to_owned()
+            }
             Verdict::Unchanged => format!("{list} as of index {} is unchanged", contents.index),
             _ => format!("{list} differs from the one that was saved"),
         };
