@@ -170,14 +170,21 @@ impl Cluster {
         }
     }
 
-    /// Retries a failed pin of this peer, or hashes its copy. Returns whether the pin is retried.
+    /// Retries a failed pin of this peer, and hashes the copy that its IPFS node has. Returns whether the pin is retried.
     ///
     /// # Errors
     /// Returns an error if the state of the copy is still unknown.
     pub(crate) async fn recover_copy(&self, cid: Cid) -> Result<bool, ClusterError> {
         let pin = self.read_state(move |state| query::pin_by_cid(state, &cid));
-        let is_pinned = |pin: &Pin| self.own_phase(pin.seq) == Some(PinPhase::Pinned);
-        if let Some(pin) = pin.await?.filter(is_pinned) {
+        let pin = pin.await?;
+        let phase = pin.as_ref().and_then(|pin| self.own_phase(pin.seq));
+        let is_shown = phase == Some(PinPhase::Pinned);
+        let is_retried = !is_shown && self.tracker().recover(cid).await;
+        // After a start or an outage of the node, the tracker takes its pin for a copy without a read.
+        let may_get_shown = |pin: &Pin| {
+            pin.is_held_by(self.net().local_peer()) && phase != Some(PinPhase::UnexpectedlyUnpinned)
+        };
+        if let Some(pin) = pin.filter(|pin| is_shown || may_get_shown(pin)) {
             let unknown = || {
                 IpfsError::Rejected(format!(
                     "pin {cid} is not hashed yet; `ipfs-cluster-ctl verify CID` waits"
@@ -193,7 +200,7 @@ impl Cluster {
                 Err(e) => return Err(e.into()),
             }
         }
-        Ok(self.tracker().recover(cid).await)
+        Ok(is_retried || is_shown && self.tracker().recover(cid).await)
     }
 
     /// Reports a copy with the status "pinned" whose root the IPFS node lacks. For another missing block, which may
@@ -299,6 +306,12 @@ impl Cluster {
     }
 
     async fn hash_copy(&self, pin: &Pin) -> Found {
+        // The missing blocks of an unfinished fetch are not damage.
+        if self.own_phase(pin.seq) != Some(PinPhase::Pinned)
+            && !self.ipfs().has_copy(pin.spec.cid, pin.spec.mode).await?
+        {
+            return Err(IpfsError::NotPinned);
+        }
         let (ledger, started_at) = (self.ledger(), Instant::now());
         ledger.start_hashing(pin.seq);
         let mut hashing = ledger.hashing(&**self.ipfs(), pin.seq, &pin.spec, Repair::Never);
