@@ -15,7 +15,7 @@ use ipfs_cluster_protocol::{
         },
         input::{clean_value, decode_file},
         link::{ContentLink, plain_site_path, split_scheme},
-        query::unescape,
+        query::{escape_component, unescape},
     },
     units::format_count,
 };
@@ -248,6 +248,18 @@ impl CommandContext {
         Ok(ExitReason::Success)
     }
 
+    /// Returns the CID of a name, or the path below it with its escapes.
+    async fn rule_of_name(&self, text: &str) -> Result<String, CommandError> {
+        let cid = self.cid(text).await;
+        if cid.is_err()
+            && text.contains('/')
+            && let Some(content) = self.named_path(text).await?
+        {
+            return Ok(Vec::from_iter(content.path.split('/').map(escape_component)).join("/"));
+        }
+        Ok(cid?.to_string())
+    }
+
     /// Replaces the names of pins by their CIDs, and prints these, because a rule stores only a hash.
     async fn replace_names(&self, rules: &mut [String], unpins: bool) -> Result<(), CommandError> {
         let is_other = |rule: &&mut String| !rule.starts_with('/') && parse_link(rule).is_err();
@@ -257,7 +269,7 @@ impl CommandContext {
             if !checked.is_err_and(|error| error.status() == 400) {
                 continue;
             }
-            let cid = match self.cid(rule).await {
+            let cid = match self.rule_of_name(rule).await {
                 Ok(cid) => cid,
                 // The peer explains a mistyped CID or link.
                 Err(CommandError::Local {
@@ -286,7 +298,7 @@ impl CommandContext {
                 )));
             }
             eprintln!("note: {meaning}");
-            *rule = cid.to_string();
+            *rule = cid;
         }
         Ok(())
     }

@@ -67,10 +67,12 @@ pub(crate) struct PinTable {
 impl PinTable {
     pub(crate) fn new(view: PinView, width: usize) -> Self {
         const ADDED: Column = ("ADDED (UTC)", Align::Left, &[(1, 0)]);
-        const STATUS: Column = ("STATUS", Align::Left, &[(1, 30), (4, 30), (6, 8)]);
+        const STATUS: Column = ("STATUS", Align::Left, &[(1, 30), (5, 30), (7, 8)]);
+        // Without the CIDs, an error gets its space before a long name.
+        const SHORT_NAME: Column = (NAME.0, NAME.1, &[(2, 14), (4, 20), (6, 4)]);
         let columns: &[Column] = match view {
             PinView::List => &[NAME, SIZE, ("COPIES", Align::Right, &[]), ADDED, CID],
-            PinView::Status => &[NAME, SIZE, STATUS, CID],
+            PinView::Status => &[SHORT_NAME, SIZE, STATUS, CID],
         };
         Self {
             view,
