@@ -20,9 +20,8 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::http::empty_body;
 
 use super::{error::Error, http::Client};
+use crate::files::input::RECORDS_BYTES_MAX;
 
-/// Maximum size of the records of a backup in bytes.
-const RECORDS_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Start of the line between the records and the pins.
 const SUMMARY_START: &[u8] = b"{\"cluster\":";
 
@@ -41,7 +40,7 @@ impl Client {
         let response = self.send(Method::GET, "/backup/all", empty_body()).await?;
         let mut chunks = response.into_chunks().boxed();
         let (mut text, mut line_start) = (Vec::new(), 0);
-        while text.len() <= RECORDS_BYTES_MAX
+        while text.len() as u64 <= RECORDS_BYTES_MAX
             && let Some(mut chunk) = chunks.try_next().await?
         {
             while let Some(end) = chunk.iter().position(|byte| *byte == b'\n') {

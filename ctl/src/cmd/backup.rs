@@ -489,6 +489,11 @@ impl CommandContext {
             );
         }
         let found = records::read_backup(&args)?;
+        // The user who names the records accepts edited files.
+        let is_changed = args.records.is_none()
+            && found.as_ref().is_some_and(|(backup, fit)| {
+                *fit == Fit::Replaced || summary::has_other_records(backup) == Some(true)
+            });
         let origin = found
             .as_ref()
             .map(|(backup, fit)| (whole_restore(&args.file, backup), *fit));
@@ -528,6 +533,13 @@ impl CommandContext {
         unfinished
             .end(matches!(exit, Ok(ExitReason::Success)))
             .await?;
+        if is_changed && matches!(exit, Ok(ExitReason::Success)) {
+            eprintln!(
+                "incomplete: these files differ from the backup, so the cluster may lack some of it"
+            );
+            eprintln!("next: restore an unchanged copy, or accept these files with --records");
+            return Ok(ExitReason::ProblemFound);
+        }
         exit
     }
 

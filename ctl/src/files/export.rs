@@ -31,7 +31,6 @@ use ipfs_cluster_runtime::env::wall_clock;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-pub(super) use self::read::{RECORDS_BYTES_MAX, read_file};
 pub use self::{
     download::BlockBatches,
     missing::Missing,

@@ -3,6 +3,7 @@
 pub mod archive_writer;
 pub mod archives;
 pub mod export;
+pub mod input;
 pub mod links;
 pub mod partial_file;
 pub mod pin_list;

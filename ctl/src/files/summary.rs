@@ -2,22 +2,12 @@
 
 use std::{
     io::{self, Read},
-    path::Path,
     sync::Arc,
 };
 
-use ipfs_cluster_protocol::api::{
-    backup::{BackupSummary, RecordBackup},
-    input::{decode_file, file_reader},
-};
+use ipfs_cluster_protocol::api::{backup::RecordBackup, input::file_reader};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-
-use super::{
-    export::{RECORDS_BYTES_MAX, read_file},
-    links::place_of_backup,
-    partial_file::with_suffix,
-};
 
 /// Lines of a list as `backup` writes them: none is empty, and each ends with a line feed.
 #[derive(Debug, Clone, Default)]
@@ -102,18 +92,6 @@ pub fn complete(backup: &mut RecordBackup, pins: u64, pins_sha256: String) {
 pub fn has_other_records(backup: &RecordBackup) -> Option<bool> {
     let written = &backup.summary.records_sha256;
     (!written.is_empty()).then(|| *written != hash_records(backup))
-}
-
-/// Returns the summary in the records next to a list, if it has any. Fails if these are unreadable.
-pub fn of_list(list: &Path) -> Result<Option<BackupSummary>, String> {
-    let path = with_suffix(&place_of_backup(list), ".records");
-    if !path.is_file() {
-        return Ok(None);
-    }
-    let text = read_file(&path, RECORDS_BYTES_MAX).map_err(|error| error.to_string());
-    let backup = text.and_then(|text| RecordBackup::parse(&decode_file(&text)));
-    let backup = backup.map_err(|cause| format!("{}: {cause}", path.display()))?;
-    Ok(Some(backup.summary))
 }
 
 #[cfg(test)]

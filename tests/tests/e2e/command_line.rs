@@ -162,6 +162,20 @@ fn rules_take_names_but_no_unpin_without_an_undo() {
         run(peer, 4, &format!("deny check {cid}"));
         run(peer, 4, "deny check /ipns/a.test");
         run(peer, 0, "deny rm leak");
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("a%20b?"), "text").unwrap();
+        run(
+            peer,
+            0,
+            &format!("folder save {} docs", dir.path().display()),
+        );
+        run(peer, 0, "deny add docs/a%20b?");
+        let root = run(peer, 0, "pin ls -q docs@1");
+        run(
+            peer,
+            4,
+            &format!("deny check /ipfs/{}/a%2520b%3F", root.trim()),
+        );
         assert_eq!(run(peer, 0, "cat leak"), "secret");
     });
 }
@@ -286,6 +300,9 @@ fn check_finds_a_changed_list_of_pins() {
         let text = fs::read_to_string(&list).unwrap();
         fs::write(&list, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
         run(peer, 0, &check);
+        fs::write(&list, format!(" {text}")).unwrap();
+        assert_prints(peer, 4, &format!("restore {list}"), &["with --records"]);
+        run(peer, 0, &format!("restore {list} --records {list}.records"));
         fs::write(&list, "").unwrap();
         assert_prints(peer, 4, &check, &["it has 0 pins, and the backup had 1"]);
         fs::remove_file(format!("{list}.records")).unwrap();
@@ -462,7 +479,8 @@ fn check_finds_changed_records() {
             assert_eq!(report["is_unchanged"], verdict == "unchanged");
         }
         let warning = "it has 1 record, and the backup had 2";
-        assert_prints(peer, 0, &format!("restore {list}"), &[warning]);
+        assert_prints(peer, 4, &format!("restore {list}"), &[warning]);
+        run(peer, 0, &format!("restore {list} --records {path}"));
         let copy = peer.dir.join("copy");
         add(peer, "name=a", b"first").await;
         run(peer, 0, &format!("backup --content {}", copy.display()));

@@ -92,13 +92,14 @@ fn state_import_refuses_incomplete_lists() {
         std::os::unix::fs::symlink(&list, &link).unwrap();
         let (code, _, err) = service(peer, &["state", "import", "-y", link.to_str().unwrap()]);
         assert!(
-            code == Some(1) && err.contains("1 pin, and its backup had 2"),
+            code == Some(1) && err.contains("1 pin, and the backup had 2"),
             "{err}"
         );
         assert_eq!(service(peer, &["state", "export"]).1.lines().count(), 2);
         let first = text.lines().next().unwrap();
         fs::write(&list, format!("{first}\n{first}\n")).unwrap();
-        assert!(service(peer, &import).2.contains("may lack pins"));
+        let (code, _, err) = service(peer, &import);
+        assert!(code == Some(1) && err.contains("differs from"), "{err}");
         fs::write(format!("{list}.records"), "").unwrap();
         let (code, _, err) = service(peer, &import);
         assert!(code == Some(1) && err.contains("unknown whether"), "{err}");

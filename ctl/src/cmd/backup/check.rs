@@ -1,7 +1,8 @@
 //! `backup --check` of a backup without content: compares its pins and records with the hashes in its summary.
 
-use std::path::Path;
+use std::{io::ErrorKind, path::Path};
 
+use ipfs_cluster_ctl::files::input::read_records;
 use serde::Serialize;
 
 use super::records;
@@ -88,8 +89,8 @@ impl CommandContext {
                 "name the directory of a backup with content, or the records of a list of pins with --records",
             ));
         };
-        let (contents, verdicts) = match records::parse_records(&path)? {
-            Ok(backup) => {
+        let (contents, verdicts) = match read_records(&path) {
+            Ok((backup, _)) => {
                 let lines = records::changed_pins(list, &path, &backup.summary)?;
                 let differs = records::warn_of_other_records(&path, &backup);
                 let contents = Contents {
@@ -102,6 +103,9 @@ impl CommandContext {
                     Some(contents),
                     [Some(lines.is_some()), differs].map(Verdict::of),
                 )
+            }
+            Err(error) if error.kind() != ErrorKind::InvalidData => {
+                return Err(records::FILE.invalid(&path, error));
             }
             Err(damage) => {
                 eprintln!(

@@ -10,7 +10,10 @@ use std::{
 
 use ipfs_cluster_ctl::{
     client::Error,
-    files::summary::{ListHash, has_other_records},
+    files::{
+        input,
+        summary::{ListHash, has_other_records},
+    },
 };
 use ipfs_cluster_protocol::{
     api::{
@@ -18,7 +21,6 @@ use ipfs_cluster_protocol::{
             BackupSummary, RecordBackup, RestoreOptions, RestoreResult, RestoredFolder, SavedRecord,
         },
         export,
-        input::decode_file,
     },
     catalog::Catalog,
     records::{
@@ -34,7 +36,7 @@ use ipfs_cluster_protocol::{
 
 use super::{BackupArgs, RestoreArgs, companion::Companion, former::Lists, is_stream, with_suffix};
 use crate::{
-    cmd::{CommandContext, read_input},
+    cmd::CommandContext,
     exit::CommandError,
     output::{table::printable, units::counted},
 };
@@ -44,8 +46,6 @@ pub(super) const FILE: Companion = Companion {
     name: "records",
     actions: ["reading the records", "writing the records"],
 };
-/// Maximum size of the file in bytes.
-const FILE_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Maximum number of printed errors.
 const ERRORS_MAX: usize = 10;
 
@@ -141,17 +141,12 @@ fn warn_of_other_pins(
     );
 }
 
-/// Reads a file of records. The inner error describes its damage.
-pub(super) fn parse_records(path: &Path) -> Result<Result<RecordBackup, String>, CommandError> {
-    let text = read_input(FILE.actions[0], path, FILE_BYTES_MAX)?;
-    Ok(RecordBackup::parse(&decode_file(&text)))
-}
-
 pub(in crate::cmd) fn read_records(path: &Path) -> Result<RecordBackup, CommandError> {
-    parse_records(path)?.map_err(|damage| FILE.invalid(path, damage))
+    let read = input::read_records(path).map_err(|e| FILE.invalid(path, e))?;
+    Ok(read.0)
 }
 
-/// Returns the result of [`has_other_records`]. A difference only gives a warning, because operators may delete lines.
+/// Returns the result of [`has_other_records`]. Warns of a difference.
 pub(in crate::cmd) fn warn_of_other_records(path: &Path, backup: &RecordBackup) -> Option<bool> {
     let differs = has_other_records(backup)?;
     if differs {

@@ -2,10 +2,7 @@
 
 use std::path::Path;
 
-use ipfs_cluster_ctl::{
-    client::Client,
-    files::{links::place_of_backup, partial_file::with_suffix},
-};
+use ipfs_cluster_ctl::{client::Client, files::input::records_of};
 use ipfs_cluster_protocol::{
     api::backup::{RecordBackup, RestoreOptions},
     records::{Record, share::Share},
@@ -76,10 +73,9 @@ pub(super) async fn compare_backup(
     entries: u64,
     account: &mut Account,
 ) -> Result<(), CommandError> {
-    let path = with_suffix(&place_of_backup(pins), ".records");
-    if !path.is_file() {
+    let Some(path) = records_of(pins) else {
         return Ok(());
-    }
+    };
     let backup = read_records(&path)?;
     report_other_records(&path, &backup, false, account);
     if let unread @ 1.. = backup.summary.pins.saturating_sub(entries) {

@@ -4,11 +4,8 @@ use std::{collections::BTreeSet, io, path::Path};
 
 use ipfs_cluster_protocol::{api::input::decode_file, id::Cid};
 
-use super::{
-    FileError,
-    read::{RECORDS_BYTES_MAX, read_file},
-    write_file,
-};
+use super::{FileError, write_file};
+use crate::files::input::{RECORDS_BYTES_MAX, read_file};
 
 const MISSING: &str = "missing";
 const ALL: &str = "all";

@@ -9,15 +9,14 @@ use std::{
 use ipfs_cluster_protocol::{
     api::{backup::RecordBackup, input::decode_file},
     export::ExportedPin,
-    units::format_size,
 };
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
 use super::{BACKUPS, ExportError, FORMAT, FileError, MANIFEST, Manifest, PINS, RECORDS};
+use crate::files::input::{read_file, read_records};
 
 const MANIFEST_BYTES_MAX: u64 = 256 * 1024 * 1024;
-pub(in crate::files) const RECORDS_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 const CHANGED: &str = "the file was cut off, edited or damaged";
 
 /// Backup whose files are intact.
@@ -40,15 +39,14 @@ impl Backup {
 
     pub fn open(dir: &Path) -> Result<Self, ExportError> {
         let (path, pins) = (dir.join(RECORDS), dir.join(PINS));
-        let text = read_file(&path, RECORDS_BYTES_MAX).map_err(|e| damaged(&path, e))?;
-        let records = RecordBackup::parse(&decode_file(&text)).map_err(|e| damaged(&path, e))?;
+        let (records, records_sha256) = read_records(&path).map_err(|e| damaged(&path, e))?;
         if hash_file(&pins).map_err(|e| damaged(&pins, e))? != records.summary.pins_sha256 {
             return Err(damaged(&pins, CHANGED));
         }
         Ok(Self {
             dir: dir.to_owned(),
             records,
-            records_sha256: hex::encode(Sha256::digest(text)),
+            records_sha256,
         })
     }
 
@@ -149,21 +147,6 @@ pub fn read_manifest(dir: &Path) -> Result<Option<Manifest>, ExportError> {
             "upgrade ipfs-cluster-ctl",
         )),
     }
-}
-
-pub(in crate::files) fn read_file(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    if File::open(path)?
-        .take(bytes_max + 1)
-        .read_to_end(&mut bytes)? as u64
-        > bytes_max
-    {
-        return Err(io::Error::other(format!(
-            "larger than {}",
-            format_size(bytes_max)
-        )));
-    }
-    Ok(bytes)
 }
 
 /// Returns the SHA-256 of a file in hex.
