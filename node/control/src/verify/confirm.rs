@@ -312,8 +312,8 @@ impl Cluster {
         {
             return Err(IpfsError::NotPinned);
         }
-        let (ledger, started_at) = (self.ledger(), Instant::now());
-        ledger.start_hashing(pin.seq);
+        let (ledger, started_at, seq) = (self.ledger(), Instant::now(), pin.seq);
+        ledger.start_hashing(seq);
         let mut hashing = ledger.hashing(&**self.ipfs(), pin.seq, &pin.spec, Repair::Never);
         hashing.walk.yields = true;
         hashing.is_known |= self.own_phase(pin.seq) == Some(PinPhase::UnexpectedlyUnpinned);
@@ -324,8 +324,13 @@ impl Cluster {
                 tracing::warn!(cid = %pin.spec.cid, %error, hint, "failed to hash copy");
             }
         })?;
-        if report.lost == 0 {
-            ledger.set_hashed(pin.seq, started_at.elapsed());
+        // The pin can have changed before the start, and the hash of a direct pin covers only the root.
+        let stored = self
+            .read_state(move |state| query::stored(state, seq))
+            .await;
+        let present = stored.ok().flatten().and_then(StoredPin::live);
+        if report.lost == 0 && present.is_some_and(|it| it.spec.mode == pin.spec.mode) {
+            ledger.set_hashed(seq, started_at.elapsed());
         }
         Ok(report.damage)
     }

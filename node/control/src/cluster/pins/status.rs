@@ -101,14 +101,18 @@ impl Cluster {
         loop {
             let (mut status, mut is_outdated) = (self.status(cid, local).await?, false);
             for (peer, response) in &responses {
-                let shown = status.peer_map.get_mut(peer);
-                let Some(shown) = shown.filter(|shown| shown.status == TrackerStatus::Pinned)
-                else {
+                let Some(shown) = status.peer_map.get_mut(peer) else {
                     continue;
                 };
+                let is_pinned = shown.status == TrackerStatus::Pinned;
+                // Such a copy can become pinned without a read.
+                let is_pending = shown.error.is_empty() && shown.status != TrackerStatus::Remote;
                 match response {
-                    Ok(RpcResponse::Recovered(retried)) => is_outdated |= !retried.is_empty(),
-                    failed => shown.error = call_error(failed.clone()),
+                    Ok(RpcResponse::Recovered(retried)) => {
+                        is_outdated |= is_pinned && !retried.is_empty()
+                    }
+                    failed if is_pinned || is_pending => shown.error = call_error(failed.clone()),
+                    _ => {}
                 }
             }
             if !is_outdated || Instant::now() >= deadline {
