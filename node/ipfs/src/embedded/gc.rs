@@ -40,7 +40,6 @@ struct Sweep {
     marks: Arc<BlockFilter>,
     groups: Vec<BlockGroup>,
     _gc_run: GcRun,
-    _exclusive: OwnedMutexGuard<()>,
 }
 
 impl Sweep {
@@ -115,14 +114,17 @@ impl Embedded {
                 .groups_with(move |key| !marks.contains(key))
                 .await?,
             _gc_run: gc_run,
-            _exclusive: exclusive,
         };
         let removed = stream::try_unfold(sweep, async |mut sweep| {
             let events = sweep.next().await?;
             let events = events.map(|events| stream::iter(events.into_iter().map(Ok)));
             Ok::<_, IpfsError>(events.map(|events| (events, sweep)))
         });
-        Ok(removed.try_flatten().boxed())
+        // The next collection resets the counts, which the caller reads after the end of the stream.
+        let keep_lock = move |_: &_| {
+            let _held = &exclusive;
+        };
+        Ok(removed.try_flatten().inspect(keep_lock).boxed())
     }
 }
 

@@ -208,9 +208,10 @@ impl Cluster {
     /// Collects the garbage of this peer's IPFS node.
     pub(crate) async fn local_repo_gc(&self) -> Result<RepoGcPeer, ClusterError> {
         self.wait_for_unpins().await?;
-        let before = self.embedded_bytes().await;
         let released = Arc::default();
         let mut collected = self.start_collection(Arc::clone(&released)).await?;
+        // Another collection may have ended meanwhile. The embedded node removes nothing until the stream is read.
+        let before = self.embedded_bytes().await;
         let mut own = RepoGcPeer {
             peer: self.0.local_peer.clone(),
             peername: self.0.settings.peer_name.clone(),

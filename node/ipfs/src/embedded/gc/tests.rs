@@ -344,7 +344,8 @@ async fn gc_follows_node_also_linked_as_raw() {
 async fn second_gc_waits_for_the_first() {
     let dir = tempfile::tempdir().unwrap();
     let a = node(&dir).await;
-    let first = a.collect_garbage().await.unwrap();
+    let mut first = a.collect_garbage().await.unwrap();
+    while first.try_next().await.unwrap().is_some() {}
     tokio::time::pause();
     let error = collect(&a).await.unwrap_err().to_string();
     assert!(error.contains("garbage collection is running"), "{error}");
