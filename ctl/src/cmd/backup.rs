@@ -18,6 +18,7 @@ use futures::{StreamExt, stream::BoxStream};
 use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_ctl::files::{
     export::{BACKUPS, MANIFEST, export_of_backup},
+    input::records_of,
     links::{SUFFIXES, is_stream, open_stream, place_of_backup, target},
     partial_file::{PartialFile, with_suffix},
     pin_list::{ListError, ListWriter, Selection},
@@ -190,10 +191,7 @@ fn check_list(args: &RestoreArgs) -> Result<(), CommandError> {
     let file = File::open(path).map_err(|error| {
         CommandError::local("reading the backup", format!("{}: {error}", path.display()))
     })?;
-    if records::FILE
-        .existing(args.records.as_deref(), path)
-        .is_none()
-    {
+    if args.records.is_none() && records_of(path).is_none() {
         let pins = parse_reader(BufReader::new(file)).map_while(Result::ok);
         let mut claims = pins.filter_map(|exported| exported.pin.claims);
         if claims.any(|claims| claims.saved.is_empty() && !claims.has_operator()) {
@@ -527,19 +525,21 @@ impl CommandContext {
         if fit == Fit::CutOff && exit.as_ref().is_ok_and(|it| *it != ExitReason::Cancelled) {
             exit = Err(lacks_pins(&args.file));
         }
-        if fit == Fit::Matching && has_own_records {
-            unfinished.set_whole();
-        }
-        unfinished
-            .end(matches!(exit, Ok(ExitReason::Success)))
-            .await?;
         if is_changed && matches!(exit, Ok(ExitReason::Success)) {
             eprintln!(
                 "incomplete: these files differ from the backup, so the cluster may lack some of it"
             );
             eprintln!("next: restore an unchanged copy, or accept these files with --records");
-            return Ok(ExitReason::ProblemFound);
+            exit = Ok(ExitReason::ProblemFound);
         }
+        match fit {
+            Fit::Matching if has_own_records => unfinished.set_whole(),
+            Fit::Unchecked if has_own_records => unfinished.accept_list(),
+            _ => {}
+        }
+        unfinished
+            .end(matches!(exit, Ok(ExitReason::Success)))
+            .await?;
         exit
     }
 

@@ -164,6 +164,10 @@ fn report_effect(rules: &Rules, result: &DenyResult) -> ExitReason {
     }
 }
 
+fn is_unknown_name(error: &CommandError) -> bool {
+    matches!(error, CommandError::Local { action, .. } if *action == "parsing cid")
+}
+
 /// Returns the result of several requests.
 fn total(results: Vec<DenyResult>) -> DenyResult {
     let sum = |count: fn(&DenyResult) -> u64| results.iter().map(count).sum();
@@ -251,7 +255,7 @@ impl CommandContext {
     /// Returns the CID of a name, or the path below it with its escapes.
     async fn rule_of_name(&self, text: &str) -> Result<String, CommandError> {
         let cid = self.cid(text).await;
-        if cid.is_err()
+        if cid.as_ref().is_err_and(is_unknown_name)
             && text.contains('/')
             && let Some(content) = self.named_path(text).await?
         {
@@ -272,10 +276,7 @@ impl CommandContext {
             let cid = match self.rule_of_name(rule).await {
                 Ok(cid) => cid,
                 // The peer explains a mistyped CID or link.
-                Err(CommandError::Local {
-                    action: "parsing cid",
-                    ..
-                }) if !is_name(rule) => continue,
+                Err(error) if is_unknown_name(&error) && !is_name(rule) => continue,
                 Err(CommandError::Local { text, hint, .. }) => {
                     let other = "for a site or a path, use /ipns/NAME or /ipfs/CID/PATH".to_owned();
                     let hint = Some(Vec::from_iter(hint.into_iter().chain([other])).join("; "));
@@ -293,9 +294,13 @@ impl CommandContext {
             let meaning = format!("\"{}\" stands for {cid}", printable(rule));
             if unpins {
                 let text = format!("--unpin has no undo, and takes no name: {meaning}");
-                return Err(CommandError::local("selecting the pin", text).with_hint(format!(
-                    "check its owners with `ipfs-cluster-ctl pin ls {cid}`, and repeat the command with the CID"
-                )));
+                let hint = match cid.starts_with('/') {
+                    true => "omit --unpin, because the rule for a path removes no pin".to_owned(),
+                    false => format!(
+                        "check its owners with `ipfs-cluster-ctl pin ls {cid}`, and repeat the command with the CID"
+                    ),
+                };
+                return Err(CommandError::local("selecting the pin", text).with_hint(hint));
             }
             eprintln!("note: {meaning}");
             *rule = cid;

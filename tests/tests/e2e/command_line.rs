@@ -170,6 +170,9 @@ fn rules_take_names_but_no_unpin_without_an_undo() {
             &format!("folder save {} docs", dir.path().display()),
         );
         run(peer, 0, "deny add docs/a%20b?");
+        assert_prints(peer, 1, "deny add --unpin docs/a", &["omit --unpin"]);
+        add(peer, "name=docs/a", b"hidden").await;
+        assert_prints(peer, 2, "deny add docs/a", &["can also mean a path"]);
         let root = run(peer, 0, "pin ls -q docs@1");
         run(
             peer,
@@ -302,7 +305,10 @@ fn check_finds_a_changed_list_of_pins() {
         run(peer, 0, &check);
         fs::write(&list, format!(" {text}")).unwrap();
         assert_prints(peer, 4, &format!("restore {list}"), &["with --records"]);
+        let is_unfinished = || run(peer, 0, "overview --json").contains("restore_unfinished");
+        assert!(is_unfinished());
         run(peer, 0, &format!("restore {list} --records {list}.records"));
+        assert!(!is_unfinished());
         fs::write(&list, "").unwrap();
         assert_prints(peer, 4, &check, &["it has 0 pins, and the backup had 1"]);
         fs::remove_file(format!("{list}.records")).unwrap();

@@ -2,7 +2,7 @@
 
 use std::{io::ErrorKind, path::Path};
 
-use ipfs_cluster_ctl::files::input::read_records;
+use ipfs_cluster_ctl::files::input::{read_records, records_of};
 use serde::Serialize;
 
 use super::records;
@@ -83,7 +83,7 @@ impl CommandContext {
         list: &Path,
         records: Option<&Path>,
     ) -> Result<ExitReason, CommandError> {
-        let Some(path) = records::FILE.existing(records, list) else {
+        let Some(path) = records.map(Path::to_owned).or_else(|| records_of(list)) else {
             let text = format!("{} has no file of records with its hash", list.display());
             return Err(CommandError::local("checking the backup", text).with_hint(
                 "name the directory of a backup with content, or the records of a list of pins with --records",

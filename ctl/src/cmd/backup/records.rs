@@ -205,7 +205,11 @@ pub(super) fn changed_pins(
 
 /// Reads the records, if the backup has a file of them.
 pub(super) fn read_backup(args: &RestoreArgs) -> Result<Option<(RecordBackup, Fit)>, CommandError> {
-    let Some(path) = FILE.existing(args.records.as_deref(), &args.file) else {
+    let Some(path) = args
+        .records
+        .clone()
+        .or_else(|| input::records_of(&args.file))
+    else {
         eprintln!(
             "The backup has no file of records, so it has no tokens; name one with --records."
         );

@@ -33,6 +33,8 @@ pub(in crate::cmd) struct Unfinished<'a> {
     known: Option<(&'a Client, String)>,
     /// Length of the start of the ID that all restores of this backup for the same owner share.
     whole_len: usize,
+    /// Like `whole_len`, for the restores with the same list of pins.
+    list_len: usize,
 }
 
 fn short_hash(text: &str) -> String {
@@ -83,6 +85,7 @@ impl CommandContext {
         start.id.extend(self.tenant.as_deref().map(short_hash));
         let whole_len = start.id.len();
         start.id.extend(other_pins.map(id_of_other_pins));
+        let list_len = start.id.len();
         start
             .id
             .extend((!selection.is_empty()).then(|| short_hash(selection)));
@@ -101,6 +104,7 @@ impl CommandContext {
             begun => begun.map(|()| Unfinished {
                 known: Some((&self.client, start.id)),
                 whole_len,
+                list_len,
             }),
         }
     }
@@ -137,6 +141,13 @@ impl Unfinished<'_> {
     pub(super) fn set_whole(&mut self) {
         if let Some((_, id)) = &mut self.known {
             id.truncate(self.whole_len);
+        }
+    }
+
+    /// Records that the user accepts a changed list, so that the end also ends the earlier attempts with this list.
+    pub(super) fn accept_list(&mut self) {
+        if let Some((_, id)) = &mut self.known {
+            id.truncate(self.list_len);
         }
     }
 
