@@ -178,12 +178,17 @@ pub(super) fn pin(pin: &Pin, size: Option<u64>) -> String {
     format!("{}\n{}", pin.cid, String::from_iter(lines))
 }
 
-/// Counts the holders by their status, with the errors first. A copy with a doubt does not count as pinned.
-fn summary(info: &GlobalPinInfo) -> String {
-    let label = |peer: &PinInfoShort| match peer.status {
+/// A copy with a doubt does not count as pinned.
+fn label(peer: &PinInfoShort) -> &'static str {
+    match peer.status {
         TrackerStatus::Pinned if !peer.error.is_empty() => "in doubt",
+        TrackerStatus::Remote => "needs no copy",
         status => status.as_str(),
-    };
+    }
+}
+
+/// Counts the holders by their status, with the errors first.
+fn summary(info: &GlobalPinInfo) -> String {
     let mut peers = Vec::from_iter(
         info.peer_map
             .values()
@@ -224,12 +229,12 @@ pub(super) fn status(info: &GlobalPinInfo, width: usize) -> String {
     );
     peers.sort_by(|a, b| a.0.cmp(&b.0));
     let rows = peers.iter().map(|(name, peer)| {
-        let text = match peer.status {
-            TrackerStatus::Remote => "needs no copy",
-            status => status.as_str(),
-        };
         let since = (peer.status != TrackerStatus::Remote).then(|| relative_time(peer.timestamp));
-        vec![name.clone(), paint(peer.status, text), or_dash(since)]
+        vec![
+            name.clone(),
+            paint(peer.status, label(peer)),
+            or_dash(since),
+        ]
     });
     let failed = peers.iter().filter(|(_, peer)| !peer.error.is_empty());
     let errors = String::from_iter(
@@ -369,7 +374,9 @@ mod tests {
             "12D3KooWJUSc6kjcpkjZ9AkCkQZfiCQgSR65uVY6UaHRWBAvqTyA": {"status": "pinned", "error": "unread"},
             "12D3KooWMeLtjJkrx2SsM5wmWPkJ9acpT6VeG6rti56XnQDrSgdp": {"status": "pinned"},
         }});
-        let text = summary(&serde_json::from_value(info).unwrap());
+        let info = serde_json::from_value(info).unwrap();
+        assert!(status(&info, 80).contains("in doubt"));
+        let text = summary(&info);
         assert_eq!(
             console::strip_ansi_codes(&text),
             "1 in doubt, 1 pinned: unread"

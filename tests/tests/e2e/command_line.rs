@@ -486,6 +486,12 @@ fn check_finds_changed_records() {
         }
         let warning = "it has 1 record, and the backup had 2";
         assert_prints(peer, 4, &format!("restore {list}"), &[warning]);
+        let is_unfinished = || run(peer, 0, "overview --json").contains("restore_unfinished");
+        assert!(is_unfinished());
+        fs::write(&path, &text).unwrap();
+        run(peer, 0, &format!("restore {list}"));
+        assert!(!is_unfinished());
+        fs::write(&path, [a, summary].join("\n")).unwrap();
         run(peer, 0, &format!("restore {list} --records {path}"));
         let copy = peer.dir.join("copy");
         add(peer, "name=a", b"first").await;

@@ -183,6 +183,25 @@ fn recover_finds_damaged_block() {
 }
 
 #[test]
+fn recover_names_the_copy_that_it_has_not_hashed() {
+    run_test(async {
+        let mut cluster = Cluster::start(Setup::with_peers(2)).await;
+        let (cid, _) = store(&cluster, "cid-version=1", 2).await;
+        assert!(
+            !cluster.peers[0]
+                .ctl(&["recover", &cid])
+                .1
+                .contains("not hashed")
+        );
+        cluster.peers[1].kill();
+        let (_, out, err) = cluster.peers[0].ctl(&["recover", &cid]);
+        // The metrics of the peer may already have expired.
+        let is_named = out.contains("PINNED: not hashed: ") || out.contains("CLUSTER_ERROR");
+        assert!(is_named, "{out}{err}");
+    });
+}
+
+#[test]
 fn verify_repairs_and_reports_damage() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(2)).await;

@@ -121,7 +121,7 @@ pub(super) struct FormerFiles {
 
 impl FormerFiles {
     /// Reads the files that a flag names, and removes their kinds from `records`. Reads the files next
-    /// to the pins only if there are no records.
+    /// to the pins only if the restore takes no records.
     pub(super) fn read(
         args: &RestoreArgs,
         mut records: Option<&mut RecordBackup>,
@@ -130,6 +130,9 @@ impl FormerFiles {
         let mut select = |number: usize, file: Companion, flag: Option<&Path>, kind: &str| {
             let path = file.existing(flag, &args.file)?;
             let (Some(texts), Some(records)) = (&texts, &mut records) else {
+                if flag.is_none() {
+                    eprintln!("note: taking the {} from {}", file.items, path.display());
+                }
                 return Some(path);
             };
             if flag.is_some() {

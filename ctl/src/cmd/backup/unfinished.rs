@@ -9,7 +9,7 @@ use std::{
 
 use ipfs_cluster_ctl::{
     client::{Client, Error},
-    files::export::hash_file,
+    files::{export::hash_file, summary::has_other_records},
 };
 use ipfs_cluster_protocol::{
     api::{
@@ -49,7 +49,15 @@ pub(in crate::cmd) fn whole_restore(path: &Path, records: &RecordBackup) -> Rest
         _ => "a piped backup".to_owned(),
     };
     // The summary has a hash of the pins.
-    RestoreStart::new(short_hash(&records.to_lines()), backup)
+    let (summary, lines) = (&records.summary, short_hash(&records.to_lines()));
+    let saved = short_hash(&[&*summary.records_sha256, &summary.pins_sha256].concat());
+    let id = match has_other_records(records) {
+        None => lines,
+        Some(false) => saved,
+        // The restore of the unchanged files ends this one, too.
+        Some(true) => saved + &lines,
+    };
+    RestoreStart::new(id, backup)
 }
 
 /// Identifies other pins than those of the records. Only the same file repeats their restore, and nothing repeats a pipe.

@@ -187,7 +187,7 @@ impl Cluster {
         if let Some(pin) = pin.filter(|pin| is_shown || may_get_shown(pin)) {
             let unknown = || {
                 IpfsError::Rejected(format!(
-                    "pin {cid} is not hashed yet; `ipfs-cluster-ctl verify CID` waits"
+                    "the check of {cid} has not ended; `ipfs-cluster-ctl verify CID` waits"
                 ))
             };
             match self

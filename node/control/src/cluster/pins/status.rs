@@ -111,7 +111,9 @@ impl Cluster {
                     Ok(RpcResponse::Recovered(retried)) => {
                         is_outdated |= is_pinned && !retried.is_empty()
                     }
-                    failed if is_pinned || is_pending => shown.error = call_error(failed.clone()),
+                    failed if is_pinned || is_pending => {
+                        shown.error = format!("not hashed: {}", call_error(failed.clone()))
+                    }
                     _ => {}
                 }
             }
