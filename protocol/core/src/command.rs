@@ -471,6 +471,11 @@ pub enum Command {
     /// Runs a command, and names its sender and time in the trash.
     #[doc(hidden)]
     Removal(Remover, Box<Self>),
+    /// [`Self::Init`] in a converted log of version 0.1.0. No peer proposes it, so it needs no feature level.
+    ///
+    /// A member that applies this log from its start must begin its hash at the same entry as the converted states.
+    #[doc(hidden)]
+    ConvertedInit(ClusterId, Epoch),
 }
 
 /// Maintenance of a member.
@@ -522,6 +527,7 @@ impl Command {
     pub fn feature_level(&self) -> u32 {
         match self {
             Self::Init { .. }
+            | Self::ConvertedInit(..)
             | Self::Pin { .. }
             | Self::Unpin { .. }
             | Self::SetAllocations { .. }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, iter::successors, path::Path, sync::atomic::Ord
 use futures::{FutureExt, StreamExt, stream};
 use ipfs_cluster_protocol::{
     id::{PeerId, PinSeq},
-    state::{check_invariants, query},
+    state::{StateHeader, check_invariants, query},
 };
 use ipfs_cluster_runtime::env::{Env, real};
 use ipfs_cluster_tests::{extract_stored_peers, stubs::failing_disk::env_with_stopping_disk};
@@ -21,6 +21,9 @@ async fn read_pins(env: &Env, peer_dir: &Path) -> Result<BTreeMap<String, String
     offline.apply_committed(&peer).await?;
     let read = offline.state().read(|state| {
         check_invariants(state).unwrap();
+        // `c0` has an empty state, and would otherwise have another hash than the others for good.
+        let header = StateHeader::load(state)?;
+        assert!(header.is_hash_pending && header.hash == 0);
         query::exported_pins(state, PinSeq(0), 1000)
     });
     let pins = read.await.unwrap().items.into_iter();

@@ -376,6 +376,11 @@ fn every_command_has_fixed_encoding() {
         })
         .collect();
     assert_eq!(forms, FORMS);
+    let converted = Command::ConvertedInit(ClusterId([9; 16]), Epoch(1));
+    assert_eq!(
+        hex::encode(ENTRY_FORMAT.encode(&converted)),
+        "02a16e636f6e7665727465645f696e697482500909090909090909090909090909090901"
+    );
 }
 
 const FORMS: &[&str] = &[

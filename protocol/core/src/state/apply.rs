@@ -292,7 +292,7 @@ impl EntryRun<'_> {
     /// Checks that the origin of a command is a member in its current incarnation.
     fn check_origin(&self, session: &Session, command: &Command) -> Result<(), Rejection> {
         match command {
-            Command::Init { .. } => return Ok(()),
+            Command::Init { .. } | Command::ConvertedInit(..) => return Ok(()),
             _ if self.header.cluster.is_none() => return Err(Rejection::NotInitialized),
             // The first member adds itself. If it added another peer first, it could never become a
             // member.
@@ -399,6 +399,10 @@ impl EntryRun<'_> {
                 return Err(Rejection::LimitExceeded("nested removal".into()).into());
             }
             Command::Init { cluster, epoch } => self.header.init(*cluster, *epoch)?,
+            Command::ConvertedInit(cluster, epoch) => {
+                self.header.init(*cluster, *epoch)?;
+                self.header.is_hash_pending = true;
+            }
             Command::RaiseEpoch { epoch } => self.header.raise_epoch(*epoch)?,
             Command::RaiseFeatureLevel { level } => self.raise_level(*level, rev)?,
             Command::AddMember {

@@ -169,7 +169,10 @@ impl Converter {
                 n: session.n,
                 first_pending: session.first_pending,
             },
-            command,
+            command: match command {
+                Command::Init { cluster, epoch } => Command::ConvertedInit(cluster, epoch),
+                command => command,
+            },
         }
     }
 
