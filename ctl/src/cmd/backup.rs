@@ -40,7 +40,7 @@ use self::{
 };
 pub(super) use self::{
     records::{drop_unrestorable, hold_back_catalogs, read_records, warn_of_other_records},
-    unfinished::whole_restore,
+    unfinished::RestoreSource,
 };
 use super::{
     CommandContext,
@@ -440,7 +440,7 @@ impl CommandContext {
         if let count @ 1.. = pins.filter(|line| has_expired(&line.pin)).count() {
             let pins = counted(count as u64, "expired pin");
             eprintln!(
-                "warning: {pins} not restored, and counted as unchanged; to restore such a pin, change its expire_at in the file"
+                "warning: {pins} not restored, and counted as unchanged; to restore such a pin, change its expire_at in the file, and accept that with --records"
             );
         }
     }
@@ -494,7 +494,7 @@ impl CommandContext {
             });
         let origin = found
             .as_ref()
-            .map(|(backup, fit)| (whole_restore(&args.file, backup), *fit));
+            .map(|(backup, fit)| (RestoreSource::of_list(&args.file, backup), *fit));
         let mut records = found.and_then(|(backup, fit)| {
             matches!(fit, Fit::Matching | Fit::Unchecked).then_some(backup)
         });

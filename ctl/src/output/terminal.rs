@@ -40,9 +40,10 @@ fn or_dash(text: Option<String>) -> String {
         .unwrap_or_else(|| "-".to_owned())
 }
 
-fn paint(status: TrackerStatus, text: &str) -> String {
+fn paint(peer: &PinInfoShort, text: &str) -> String {
     match console::colors_enabled() {
-        true => colored_status(status, text),
+        true if peer.has_doubt() => colored_status(TrackerStatus::PinError, text),
+        true => colored_status(peer.status, text),
         false => text.to_owned(),
     }
 }
@@ -181,7 +182,7 @@ pub(super) fn pin(pin: &Pin, size: Option<u64>) -> String {
 /// A copy with a doubt does not count as pinned.
 fn label(peer: &PinInfoShort) -> &'static str {
     match peer.status {
-        TrackerStatus::Pinned if !peer.error.is_empty() => "in doubt",
+        _ if peer.has_doubt() => "in doubt",
         TrackerStatus::Remote => "needs no copy",
         status => status.as_str(),
     }
@@ -202,12 +203,8 @@ fn summary(info: &GlobalPinInfo) -> String {
         )
     });
     let groups = peers.chunk_by(|a, b| label(a) == label(b));
-    let groups = groups.map(|group| {
-        paint(
-            group[0].status,
-            &format!("{} {}", group.len(), label(group[0])),
-        )
-    });
+    let groups =
+        groups.map(|group| paint(group[0], &format!("{} {}", group.len(), label(group[0]))));
     let text = Vec::from_iter(groups).join(", ");
     match peers.iter().find(|peer| !peer.error.is_empty()) {
         Some(peer) => format!("{text}: {}", printable(&peer.error)),
@@ -230,11 +227,7 @@ pub(super) fn status(info: &GlobalPinInfo, width: usize) -> String {
     peers.sort_by(|a, b| a.0.cmp(&b.0));
     let rows = peers.iter().map(|(name, peer)| {
         let since = (peer.status != TrackerStatus::Remote).then(|| relative_time(peer.timestamp));
-        vec![
-            name.clone(),
-            paint(peer.status, label(peer)),
-            or_dash(since),
-        ]
+        vec![name.clone(), paint(peer, label(peer)), or_dash(since)]
     });
     let failed = peers.iter().filter(|(_, peer)| !peer.error.is_empty());
     let errors = String::from_iter(

@@ -503,6 +503,11 @@ fn check_finds_changed_records() {
         fs::write(&path, text.split_once('\n').unwrap().1).unwrap();
         let restore = format!("restore {}", dir.display());
         assert_prints(peer, 4, &restore, &[warning, "may lack records"]);
+        fs::write(&path, text).unwrap();
+        run(peer, 0, &format!("{restore}/pins.ndjson"));
+        assert!(is_unfinished());
+        run(peer, 0, &restore);
+        assert!(!is_unfinished());
     });
 }
 

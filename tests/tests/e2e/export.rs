@@ -525,7 +525,8 @@ fn restore_reports_expired_pins() {
         expect(peer, 0, &format!("backup {}", file.display()));
         let lines = fs::read_to_string(&file).unwrap();
         fs::write(&file, lines.replace("0001-01-01", "2001-01-01")).unwrap();
-        let text = expect(peer, 0, &format!("restore {}", file.display()));
+        let restore = format!("restore {0} --records {0}.records", file.display());
+        let text = expect(peer, 0, &restore);
         assert!(text.contains("1 expired pin not restored"), "{text}");
     });
 }

@@ -392,7 +392,8 @@ fn backup_in_one_array_is_restored() {
         let lines = fs::read_to_string(&file).unwrap();
         let open = format!("[{}", lines.trim().replace('\n', ","));
         fs::write(&file, format!("{open}]")).unwrap();
-        let (code, out, err) = peer.ctl(&["restore", path]);
+        let records = format!("{path}.records");
+        let (code, out, err) = peer.ctl(&["restore", path, "--records", &records]);
         assert_eq!(code, 0, "{out}{err}");
         assert_eq!(pins(peer).await, before);
         fs::write(&file, open).unwrap();

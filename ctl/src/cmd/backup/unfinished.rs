@@ -41,23 +41,39 @@ fn short_hash(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..8])
 }
 
-/// Describes the restore of a whole backup. Its path can differ in a repetition.
-/// Another backup is not a repetition, because even a later one at the same path can lack what this one has.
-pub(in crate::cmd) fn whole_restore(path: &Path, records: &RecordBackup) -> RestoreStart {
-    let backup = match path.canonicalize() {
-        Ok(absolute) if path.is_dir() || !is_stream(path) => absolute.display().to_string(),
-        _ => "a piped backup".to_owned(),
-    };
-    // The summary has a hash of the pins.
-    let (summary, lines) = (&records.summary, short_hash(&records.to_lines()));
-    let saved = short_hash(&[&*summary.records_sha256, &summary.pins_sha256].concat());
-    let id = match has_other_records(records) {
-        None => lines,
-        Some(false) => saved,
-        // The restore of the unchanged files ends this one, too.
-        Some(true) => saved + &lines,
-    };
-    RestoreStart::new(id, backup)
+/// Backup that a restore reads.
+pub(in crate::cmd) struct RestoreSource {
+    start: RestoreStart,
+    /// Further start of the ID for files that bring back less than the backup has.
+    part: String,
+}
+
+impl RestoreSource {
+    /// Describes a whole backup. Its path can differ in a repetition.
+    /// Another backup is not a repetition, because even a later one at the same path can lack what this one has.
+    pub(in crate::cmd) fn new(path: &Path, records: &RecordBackup) -> Self {
+        let backup = match path.canonicalize() {
+            Ok(absolute) if path.is_dir() || !is_stream(path) => absolute.display().to_string(),
+            _ => "a piped backup".to_owned(),
+        };
+        // The summary has a hash of the pins.
+        let (summary, lines) = (&records.summary, short_hash(&records.to_lines()));
+        let saved = short_hash(&[&*summary.records_sha256, &summary.pins_sha256].concat());
+        let (id, part) = match has_other_records(records) {
+            None => (lines, String::new()),
+            Some(false) => (saved, String::new()),
+            Some(true) => (saved, lines),
+        };
+        let start = RestoreStart::new(id, backup);
+        Self { start, part }
+    }
+
+    /// Like [`Self::new`], for a list, which cannot finish the restore of its content.
+    pub(super) fn of_list(path: &Path, records: &RecordBackup) -> Self {
+        let mut source = Self::new(path, records);
+        source.part.insert_str(0, "list");
+        source
+    }
 }
 
 /// Identifies other pins than those of the records. Only the same file repeats their restore, and nothing repeats a pipe.
@@ -82,7 +98,7 @@ impl CommandContext {
     /// `other_pins` is a list that may differ from the one of the records.
     pub(in crate::cmd) async fn begin_restore(
         &self,
-        mut start: RestoreStart,
+        RestoreSource { mut start, part }: RestoreSource,
         (selection, other_pins): (&str, Option<&Path>),
         dry_run: bool,
     ) -> Result<Unfinished<'_>, Error> {
@@ -91,6 +107,7 @@ impl CommandContext {
         }
         // The end of a restore also ends those whose IDs start with its own.
         start.id.extend(self.tenant.as_deref().map(short_hash));
+        start.id += &part;
         let whole_len = start.id.len();
         start.id.extend(other_pins.map(id_of_other_pins));
         let list_len = start.id.len();

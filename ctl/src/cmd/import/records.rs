@@ -26,17 +26,19 @@ pub(super) fn report_revoked(tokens: &[String], pins: &Path, account: &mut Accou
     }
 }
 
-/// Adds a gap if a file of records is not the one that was written. `differs` decides for records without a hash.
+/// Adds a gap if a file of records is not the one that was written, and returns whether it did. `differs` decides for records without a hash.
 pub(super) fn report_other_records(
     path: &Path,
     backup: &RecordBackup,
     differs: bool,
     account: &mut Account,
-) {
-    if warn_of_other_records(path, backup).unwrap_or(differs) {
+) -> bool {
+    let differs = warn_of_other_records(path, backup).unwrap_or(differs);
+    if differs {
         let problem = format!("{} may lack records of its backup", path.display());
         account.add_gap(0, problem, "use an unchanged copy of the backup");
     }
+    differs
 }
 
 /// Adds a gap if the cluster lacks records of a backup, or has other ones. `pins` is its file.

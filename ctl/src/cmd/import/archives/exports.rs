@@ -33,7 +33,7 @@ use super::{
 use crate::{
     cmd::{
         CommandContext,
-        backup::{has_expired, hold_back_catalogs, is_past, whole_restore},
+        backup::{RestoreSource, has_expired, hold_back_catalogs, is_past},
         bulk::{BulkAction, BulkJob, PinSource},
         clock,
         export::scan_content,
@@ -489,7 +489,7 @@ impl CommandContext {
             .folders
             .unwrap_or_else(|| export.backup.records.clone());
         self.prepare_records(&mut records)?;
-        let start = whole_restore(&export.backup.dir, &export.backup.records);
+        let start = RestoreSource::new(&export.backup.dir, &export.backup.records);
         let unfinished = self
             .begin_restore(start, (&part.selection, None), job.mode.dry_run)
             .await?;
@@ -528,7 +528,7 @@ impl CommandContext {
         Ok(true)
     }
 
-    /// Returns whether the cluster has accepted all records.
+    /// Returns whether the cluster has accepted all records that the backup had.
     async fn import_records(
         &self,
         job: &BulkJob,
@@ -538,9 +538,10 @@ impl CommandContext {
     ) -> Result<bool, CommandError> {
         let backup = &export.backup;
         let [pins, saved] = [PINS, RECORDS].map(|name| backup.dir.join(name));
-        report_other_records(&saved, &backup.records, backup.differs_from_name(), account);
+        let differs =
+            report_other_records(&saved, &backup.records, backup.differs_from_name(), account);
         if !is_whole && records.records.is_empty() {
-            return Ok(true);
+            return Ok(!differs);
         }
         let options = restore_options(job);
         if lacks_pins && let Some((problem, next)) = hold_back_catalogs(&mut records) {
@@ -553,9 +554,9 @@ impl CommandContext {
             account.add_gap(0, problem, "remove the cause, and repeat the command");
         } else if is_whole && !options.dry_run {
             compare_records(&self.client, &records, &pins, account).await?;
-            return Ok(true);
+            return Ok(!differs);
         }
         report_revoked(&result.revoked_tokens, &pins, account);
-        Ok(result.errors.is_empty())
+        Ok(result.errors.is_empty() && !differs)
     }
 }

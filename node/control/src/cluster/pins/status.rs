@@ -106,7 +106,11 @@ impl Cluster {
                 };
                 let is_pinned = shown.status == TrackerStatus::Pinned;
                 // Such a copy can become pinned without a read.
-                let is_pending = shown.error.is_empty() && shown.status != TrackerStatus::Remote;
+                let is_pending = shown.error.is_empty()
+                    && matches!(
+                        shown.status,
+                        TrackerStatus::PinQueued | TrackerStatus::Pinning
+                    );
                 match response {
                     Ok(RpcResponse::Recovered(retried)) => {
                         is_outdated |= is_pinned && !retried.is_empty()
