@@ -184,6 +184,22 @@ fn changed_tags_move_pins() {
     }
 }
 
+#[test]
+fn changed_rules_move_pins_without_other_tags() {
+    let (mut state, mut queue) = (TestState::new(2), RepairQueue::default());
+    let candidates = members(&["eu", "us"]);
+    // The end of a claim can change the rules like this, without new allocations.
+    for (rules, count) in [("region=eu", 0), ("region=us", 1)] {
+        let Pin { spec, .. } = pin(rules, 1, &[1]);
+        state.pin(spec, &[1]);
+        for _ in 0..2 {
+            queue.check_rules(&state.model, &candidates).unwrap();
+        }
+        let selected = queue.select(&state.model, &RepairSets::default(), false);
+        assert_eq!(selected.unwrap().pins.len(), count, "{rules}");
+    }
+}
+
 proptest! {
     #[test]
     fn overlapping_rules_are_met_whenever_possible(

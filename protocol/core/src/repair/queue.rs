@@ -20,7 +20,7 @@ use crate::{
     pin::Pin,
     placement::Candidates,
     state::{
-        Member, PinSet, StateRead, StoreError,
+        Member, PinSet, StateHeader, StateRead, StoreError,
         query::{self, RemovedMember, StoredPin},
     },
 };
@@ -181,7 +181,7 @@ impl RepairQueue {
         Ok(())
     }
 
-    /// Continues the search for pins that break their rules after a change of tags.
+    /// Continues the search for pins that break their rules after a change of tags or of owners.
     ///
     /// # Errors
     /// Fails if the state cannot be read.
@@ -193,7 +193,8 @@ impl RepairQueue {
         self.rule_check
             .advance(state, candidates, &mut self.misplaced)?;
         // A new walk starts with the next call, after the writes that used the old tags.
-        self.rule_check.observe(candidates);
+        self.rule_check
+            .observe(candidates, StateHeader::load(state)?.rev);
         Ok(())
     }
 

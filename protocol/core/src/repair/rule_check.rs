@@ -1,11 +1,12 @@
 //! Finds the pins whose allocations break their rules.
 //!
-//! The leader never creates such allocations, but the tags of a peer can change. Each new leader and
-//! each change of the tags start a walk through the pins with rules.
+//! The leader never creates such allocations, but the tags of a peer can change, and a pin can get the rules
+//! of its next owner. Each new leader and each change of the tags start a walk through the pins with rules.
+//! Another walk follows it if the state has changed meanwhile.
 
 use super::SeqSet;
 use crate::{
-    id::PeerId,
+    id::{PeerId, Rev},
     limits::PAGE_MAX,
     placement::{Candidates, RULES_KEY, Tags},
     state::{
@@ -20,17 +21,20 @@ use crate::{
 pub(super) struct RuleCheck {
     /// Tags of the members at the start of the walk.
     tags: Vec<(PeerId, Tags)>,
+    /// Last command before the start of the walk.
+    rev: Rev,
     /// Next key in the index of the metadata, or `None` after the walk.
     next: Option<Vec<u8>>,
 }
 
 impl RuleCheck {
-    /// Starts a walk if the tags have changed.
-    pub(super) fn observe(&mut self, candidates: &Candidates) {
+    /// Starts a walk if the tags have changed, or if a command has followed the start of the ended one.
+    pub(super) fn observe(&mut self, candidates: &Candidates, rev: Rev) {
         let current = || candidates.iter().map(|c| (&c.peer, &c.tags));
-        if !current().eq(self.tags.iter().map(|(peer, tags)| (peer, tags))) {
+        let has_other_tags = !current().eq(self.tags.iter().map(|(peer, tags)| (peer, tags)));
+        if has_other_tags || (self.next.is_none() && rev != self.rev) {
             self.tags = current().map(|(p, t)| (p.clone(), t.clone())).collect();
-            self.next = Some(index::name_prefix(RULES_KEY));
+            (self.rev, self.next) = (rev, Some(index::name_prefix(RULES_KEY)));
         }
     }
 
