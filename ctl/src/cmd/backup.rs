@@ -440,7 +440,7 @@ impl CommandContext {
         if let count @ 1.. = pins.filter(|line| has_expired(&line.pin)).count() {
             let pins = counted(count as u64, "expired pin");
             eprintln!(
-                "warning: {pins} not restored, and counted as unchanged; to restore such a pin, change its expire_at in the file, and accept that with --records"
+                "warning: {pins} not restored, and counted as unchanged; to restore such a pin, change its expire_at in the file, and name its file of records, if any, with --records"
             );
         }
     }

@@ -157,7 +157,7 @@ pub enum IfRev {
     Equals(Rev),
 }
 
-/// Change of the state. New variants go to the end and require a new feature level. The aliases are
+/// Change of the state. New variants go to the end, and require a new feature level if peers propose them. The aliases are
 /// the names in logs of version 0.1.0.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]

@@ -120,6 +120,11 @@ fn whole_pipe_ends_the_warning_of_a_cut_one() {
                 assert_eq!(result, (Some(code), is_unfinished), "{args:?} {input}");
             }
         }
+        let mut cut = start(peer, &["--tenant", "alice", "-", "--records", &records]);
+        write!(cut.stdin.take().unwrap(), "{first}").unwrap();
+        assert!(!cut.wait().unwrap().success() && warns(peer));
+        run(peer, 0, &format!("restore {path}/list"));
+        assert!(!warns(peer));
         run(peer, 0, "tenant set alice --max-size 2GB");
         let reset = run(
             peer,

@@ -44,8 +44,8 @@ fn short_hash(text: &str) -> String {
 /// Backup that a restore reads.
 pub(in crate::cmd) struct RestoreSource {
     start: RestoreStart,
-    /// Further start of the ID for files that bring back less than the backup has.
-    part: String,
+    /// Hash of edited records, which follows the tenant in the ID. The unchanged files end their restore, but not the reverse.
+    edit: String,
 }
 
 impl RestoreSource {
@@ -56,22 +56,27 @@ impl RestoreSource {
             Ok(absolute) if path.is_dir() || !is_stream(path) => absolute.display().to_string(),
             _ => "a piped backup".to_owned(),
         };
-        // The summary has a hash of the pins.
-        let (summary, lines) = (&records.summary, short_hash(&records.to_lines()));
-        let saved = short_hash(&[&*summary.records_sha256, &summary.pins_sha256].concat());
-        let (id, part) = match has_other_records(records) {
-            None => (lines, String::new()),
-            Some(false) => (saved, String::new()),
-            Some(true) => (saved, lines),
+        let summary = &records.summary;
+        let saved = match summary.records_sha256.as_str() {
+            "" => format!("{} {}", summary.cluster, summary.index),
+            hash => hash.to_owned(),
         };
-        let start = RestoreStart::new(id, backup);
-        Self { start, part }
+        let start = RestoreStart::new(short_hash(&(saved + &summary.pins_sha256)), backup);
+        Self {
+            start,
+            edit: String::new(),
+        }
     }
 
     /// Like [`Self::new`], for a list, which cannot finish the restore of its content.
     pub(super) fn of_list(path: &Path, records: &RecordBackup) -> Self {
-        let mut source = Self::new(path, records);
-        source.part.insert_str(0, "list");
+        let (mut source, lines) = (Self::new(path, records), short_hash(&records.to_lines()));
+        source.start.id += "list";
+        match has_other_records(records) {
+            None => source.start.id += &lines,
+            Some(true) => source.edit = lines,
+            Some(false) => {}
+        }
         source
     }
 }
@@ -98,7 +103,7 @@ impl CommandContext {
     /// `other_pins` is a list that may differ from the one of the records.
     pub(in crate::cmd) async fn begin_restore(
         &self,
-        RestoreSource { mut start, part }: RestoreSource,
+        RestoreSource { mut start, edit }: RestoreSource,
         (selection, other_pins): (&str, Option<&Path>),
         dry_run: bool,
     ) -> Result<Unfinished<'_>, Error> {
@@ -107,7 +112,7 @@ impl CommandContext {
         }
         // The end of a restore also ends those whose IDs start with its own.
         start.id.extend(self.tenant.as_deref().map(short_hash));
-        start.id += &part;
+        start.id += &edit;
         let whole_len = start.id.len();
         start.id.extend(other_pins.map(id_of_other_pins));
         let list_len = start.id.len();
