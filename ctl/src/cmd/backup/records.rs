@@ -133,11 +133,16 @@ fn warn_of_other_pins(
     pins: u64,
     summary: &BackupSummary,
 ) {
+    let numbers = match pins == summary.pins {
+        true => String::new(),
+        false => format!(
+            ": it has {} pins, and the backup had {}",
+            format_count(pins),
+            format_count(summary.pins)
+        ),
+    };
     eprintln!(
-        "warning: {list} was cut off, edited or replaced after {records} was written: it has {} pins, \
-         and the backup had {}",
-        format_count(pins),
-        format_count(summary.pins)
+        "warning: {list} was cut off, edited or replaced after {records} was written{numbers}"
     );
 }
 
