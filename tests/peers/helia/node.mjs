@@ -45,7 +45,8 @@ const libp2p = await createLibp2p({
   connectionEncrypters: [noise()],
   streamMuxers: [yamux()],
   connectionGater: { denyDialMultiaddr: () => false },
-  services: { identify: identify(), ping: ping(), routing }
+  // With one stream for pings, Helia aborts a connection if its heartbeat meets a ping of its DHT.
+  services: { identify: identify(), ping: ping({ maxInboundStreams: 32, maxOutboundStreams: 32 }), routing }
 })
 const helia = new Helia({
   libp2p,
