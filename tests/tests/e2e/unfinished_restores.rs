@@ -3,10 +3,14 @@
 use std::{
     fs,
     io::Write,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 
+use ipfs_cluster_ctl::files::export::{PINS, RECORDS};
 use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, http};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use crate::{owners::run, run_test};
 
@@ -228,5 +232,60 @@ fn only_the_same_backup_ends_the_warning() {
             .unwrap();
         run(new, 0, &format!("restore {named}"));
         assert!(!warns(new) && run(new, 0, "pin ls").contains(&cid));
+    });
+}
+
+#[test]
+fn copy_that_lacks_a_part_keeps_the_warning() {
+    run_test(async {
+        let (cluster, heir) = tokio::join!(
+            Cluster::start(Setup::with_peers(1)),
+            Cluster::start(Setup::with_peers(1))
+        );
+        let (peer, new) = (&cluster.peers[0], &heir.peers[0]);
+        http::add(peer.rest_port(), "name=a", b"a").await;
+        run(peer, 0, "tenant create alice --max-size 1GB");
+        let copy = peer.dir.join("copy");
+        run(peer, 0, &format!("backup --content {}", copy.display()));
+        let entries = |dir: &Path| fs::read_dir(dir).unwrap().map(|it| it.unwrap().path());
+        let restore = |code, flags: &str, dir: &Path| {
+            run(new, code, &format!("restore {flags}{}", dir.display()))
+        };
+
+        let is_content = |path: &PathBuf| path.to_str().unwrap().contains("/content-");
+        let archive = entries(&copy).find(is_content).unwrap();
+        fs::rename(&archive, peer.dir.join("away")).unwrap();
+        assert!(restore(4, "", &copy).contains("lacks content of 1 pin"));
+        assert!(warns(new));
+        fs::rename(peer.dir.join("away"), &archive).unwrap();
+        restore(0, "", &copy);
+        assert!(!warns(new));
+
+        // Only the name of its directory has the hash of the records of 0.4.0.
+        let written = entries(&copy.join("backups")).next().unwrap();
+        let text = fs::read_to_string(written.join(RECORDS)).unwrap();
+        let (records, summary) = text.trim_end().rsplit_once('\n').unwrap();
+        let mut summary: Value = serde_json::from_str(summary).unwrap();
+        let fields = summary.as_object_mut().unwrap();
+        for key in ["records", "records_sha256"] {
+            fields.remove(key).unwrap();
+        }
+        let write_run = |name: &str, records: &str| {
+            let dir = written.with_file_name(name);
+            fs::create_dir(&dir).unwrap();
+            fs::copy(written.join(PINS), dir.join(PINS)).unwrap();
+            fs::write(dir.join(RECORDS), records).unwrap();
+            dir
+        };
+        let whole = format!("{records}\n{summary}\n");
+        let hash = u32::from_be_bytes(Sha256::digest(&whole)[..4].try_into().unwrap());
+        let original = write_run(&format!("20260101T000000Z-{hash:08x}"), &whole);
+        let edited = write_run("mine", &format!("{summary}\n"));
+        run(new, 0, "pin rm a");
+        restore(4, "--replication 2 ", &original);
+        restore(0, "", &edited);
+        assert!(warns(new));
+        restore(0, "", &original);
+        assert!(!warns(new));
     });
 }

@@ -9,7 +9,10 @@ use std::{
 
 use ipfs_cluster_ctl::{
     client::{Client, Error},
-    files::{export::hash_file, summary::has_other_records},
+    files::{
+        export::{Backup, hash_file},
+        summary::has_other_records,
+    },
 };
 use ipfs_cluster_protocol::{
     api::{
@@ -51,7 +54,7 @@ pub(in crate::cmd) struct RestoreSource {
 impl RestoreSource {
     /// Describes a whole backup. Its path can differ in a repetition.
     /// Another backup is not a repetition, because even a later one at the same path can lack what this one has.
-    pub(in crate::cmd) fn new(path: &Path, records: &RecordBackup) -> Self {
+    fn new(path: &Path, records: &RecordBackup) -> Self {
         let backup = match path.canonicalize() {
             Ok(absolute) if path.is_dir() || !is_stream(path) => absolute.display().to_string(),
             _ => "a piped backup".to_owned(),
@@ -66,6 +69,15 @@ impl RestoreSource {
             start,
             edit: String::new(),
         }
+    }
+
+    /// Like [`Self::new`], for a backup with content. Records that no hash covers may have been edited.
+    pub(in crate::cmd) fn of_content(backup: &Backup) -> Self {
+        let mut source = Self::new(&backup.dir, &backup.records);
+        if has_other_records(&backup.records).is_none() && backup.differs_from_name().is_none() {
+            source.edit = short_hash(&backup.records.to_lines());
+        }
+        source
     }
 
     /// Like [`Self::new`], for a list, which cannot finish the restore of its content.
@@ -193,7 +205,7 @@ impl Unfinished<'_> {
                 }
             }
             Some(_) => eprintln!(
-                "note: `overview` warns until a repetition brings back the rest, or until `restore --abandon`"
+                "note: `overview` warns until the rest has returned, or until `restore --abandon`"
             ),
             None => {}
         }

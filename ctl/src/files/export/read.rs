@@ -54,18 +54,18 @@ impl Backup {
     pub fn open_unchanged(dir: &Path) -> Result<Self, ExportError> {
         let backup = Self::open(dir)?;
         match backup.differs_from_name() {
-            true => Err(damaged(&dir.join(RECORDS), CHANGED)),
-            false => Ok(backup),
+            Some(true) => Err(damaged(&dir.join(RECORDS), CHANGED)),
+            _ => Ok(backup),
         }
     }
 
-    /// Returns whether the records differ from the hash in the name of the directory.
+    /// Returns whether the records differ from the hash in the name of the directory, or `None` if the name has no hash.
     #[must_use]
-    pub fn differs_from_name(&self) -> bool {
+    pub fn differs_from_name(&self) -> Option<bool> {
         let name = self.dir.file_name().unwrap_or_default().to_string_lossy();
         let is_hash = |text: &&str| hex::decode(text).is_ok_and(|hash| hash.len() == 4);
         let hash = name.split_once("Z-").map(|(_, hash)| hash).filter(is_hash);
-        hash.is_some_and(|hash| !self.records_sha256.starts_with(hash))
+        hash.map(|hash| !self.records_sha256.starts_with(hash))
     }
 
     pub fn pins(

@@ -489,7 +489,7 @@ impl CommandContext {
             .folders
             .unwrap_or_else(|| export.backup.records.clone());
         self.prepare_records(&mut records)?;
-        let start = RestoreSource::new(&export.backup.dir, &export.backup.records);
+        let start = RestoreSource::of_content(&export.backup);
         let unfinished = self
             .begin_restore(start, (&part.selection, None), job.mode.dry_run)
             .await?;
@@ -513,6 +513,7 @@ impl CommandContext {
         {
             return Ok(false);
         }
+        let has_content = import.incomplete.is_empty();
         let lacks_pins = import.finish(export);
         if !export.backup.records.summary.is_latest && !part.names_cids {
             let problem = format!("{} was written without a quorum", export.dir.display());
@@ -524,7 +525,8 @@ impl CommandContext {
         let has_records = self
             .import_records(job, export, (records, is_whole, lacks_pins), account)
             .await?;
-        unfinished.end(has_records && !lacks_pins).await?;
+        let is_complete = has_content && has_records && !lacks_pins;
+        unfinished.end(is_complete).await?;
         Ok(true)
     }
 
@@ -538,8 +540,8 @@ impl CommandContext {
     ) -> Result<bool, CommandError> {
         let backup = &export.backup;
         let [pins, saved] = [PINS, RECORDS].map(|name| backup.dir.join(name));
-        let differs =
-            report_other_records(&saved, &backup.records, backup.differs_from_name(), account);
+        let differs = backup.differs_from_name() == Some(true);
+        let differs = report_other_records(&saved, &backup.records, differs, account);
         if !is_whole && records.records.is_empty() {
             return Ok(!differs);
         }
