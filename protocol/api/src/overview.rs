@@ -460,7 +460,7 @@ pub enum ProblemCode {
     ReadsUnhashed,
     /// A peer gets no new copies, because it lacks a metric of `allocate_by`, such as a tag.
     MetricMissing,
-    /// A restore runs, was interrupted, or lacks pins or records that the cluster has refused.
+    /// A restore runs, was interrupted, or has not brought back all pins, content and records.
     RestoreUnfinished,
     /// Problem that only a newer version knows.
     #[serde(other)]

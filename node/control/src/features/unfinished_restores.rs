@@ -36,7 +36,7 @@ pub(super) fn report_problem(cluster: &Cluster) {
         Finding::new(
             format!("the restore of {backups} is unfinished, so pins and records can be missing"),
             Step::write(
-                "wait for its end, repeat it with the unchanged backup, or do without the rest: ipfs-cluster-ctl restore --abandon",
+                "wait for its end, repeat it and follow the steps that it prints, or do without the rest: ipfs-cluster-ctl restore --abandon",
             ),
         )
     });
