@@ -75,7 +75,7 @@ impl RestoreSource {
     pub(in crate::cmd) fn of_content(backup: &Backup) -> Self {
         let mut source = Self::new(&backup.dir, &backup.records);
         if has_other_records(&backup.records).is_none() && backup.differs_from_name().is_none() {
-            source.edit = short_hash(&backup.records.to_lines());
+            source.start.id += &short_hash(&backup.records.to_lines());
         }
         source
     }
@@ -193,7 +193,7 @@ impl Unfinished<'_> {
         }
     }
 
-    /// Follows the last write. The restore stays unfinished unless the cluster has accepted all pins and records.
+    /// Follows the last write. The restore stays unfinished unless the cluster has accepted all pins, content and records.
     pub(in crate::cmd) async fn end(self, is_complete: bool) -> Result<(), Error> {
         match self.known {
             Some((client, id)) if is_complete => {
@@ -205,7 +205,7 @@ impl Unfinished<'_> {
                 }
             }
             Some(_) => eprintln!(
-                "note: `overview` warns until the rest has returned, or until `restore --abandon`"
+                "note: `overview` warns until a repetition finds nothing missing, or until `restore --abandon`"
             ),
             None => {}
         }

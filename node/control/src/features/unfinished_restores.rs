@@ -34,7 +34,7 @@ pub(super) fn report_problem(cluster: &Cluster) {
     let problem = (!described.is_empty()).then(|| {
         let backups = list(&described, "and");
         Finding::new(
-            format!("the restore of {backups} is unfinished, so pins and records can be missing"),
+            format!("the restore of {backups} is unfinished, so pins, content and records can be missing"),
             Step::write(
                 "wait for its end, repeat it and follow the steps that it prints, or do without the rest: ipfs-cluster-ctl restore --abandon",
             ),

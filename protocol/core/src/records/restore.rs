@@ -17,7 +17,7 @@ const ID_BYTES_MAX: usize = 128;
 /// Maximum length of the description of a backup in bytes.
 pub const BACKUP_BYTES_MAX: usize = 512;
 
-/// Restore that runs, was interrupted, or has left out what the cluster refused.
+/// Restore that runs, was interrupted, or has not brought back everything.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UnfinishedRestore {

@@ -238,7 +238,7 @@ impl PinImport<'_> {
                 export.dir.display(),
                 counted(pins, "pin")
             );
-            let next = "restore another copy of the backup, or name a source in --origin";
+            let next = "restore another copy of the backup, or name a source in --origin and repeat the command when the peers have fetched it";
             self.account.add_gap(0, problem, next);
         }
         if factors(&self.job.options).is_some() && self.account.sent.unchanged > 0 {
