@@ -36,11 +36,10 @@ use serde::Serialize;
 use self::{
     former::{FormerFiles, Lists},
     records::Fit,
-    unfinished::Unfinished,
 };
 pub(super) use self::{
     records::{drop_unrestorable, hold_back_catalogs, read_records, warn_of_other_records},
-    unfinished::RestoreSource,
+    unfinished::{RestoreSource, Unfinished},
 };
 use super::{
     CommandContext,
@@ -538,7 +537,7 @@ impl CommandContext {
             _ => {}
         }
         unfinished
-            .end(matches!(exit, Ok(ExitReason::Success)))
+            .end(&self.client, matches!(exit, Ok(ExitReason::Success)))
             .await?;
         exit
     }

@@ -16,7 +16,7 @@ use crate::{
     catalog::Catalog,
     command::{
         IfRev, LEVEL_CATALOGS, LEVEL_CLAIMS, LEVEL_FILES, LEVEL_FOLDERS, LEVEL_LINKS,
-        LEVEL_PREVIEWS, LEVEL_SALVAGE, LEVEL_TENANTS, LEVEL_TRASH, LEVEL_VERSIONS,
+        LEVEL_ORIGINS, LEVEL_PREVIEWS, LEVEL_SALVAGE, LEVEL_TENANTS, LEVEL_TRASH, LEVEL_VERSIONS,
     },
     edit::PinEdit,
     id::{Cid, PeerId, Rev},
@@ -457,6 +457,9 @@ pub enum ClaimCommand {
     /// Ends a version of the folder with this key, unless it is the newest one.
     #[doc(hidden)]
     EndVersion(String, u64),
+    /// Names further sources of the content of a pin, whoever owns it. Has no effect without a pin.
+    #[doc(hidden)]
+    AddOrigins(Cid, Vec<String>),
 }
 
 impl ClaimCommand {
@@ -472,6 +475,7 @@ impl ClaimCommand {
             Self::Deploy(deployment) if !deployment.message.is_empty() => LEVEL_LINKS,
             Self::EndVersion(..) => LEVEL_VERSIONS,
             Self::Edit(_, edit, ..) if edit.restored_name.is_some() => LEVEL_VERSIONS,
+            Self::AddOrigins(..) => LEVEL_ORIGINS,
             Self::Tree(..) => LEVEL_FILES,
             Self::Deploy(Deployment {
                 folder: Some(_), ..

@@ -83,11 +83,14 @@ pub(crate) const LEVEL_REVISIONS: u32 = 22;
 pub const LEVEL_RESTORES: u32 = 23;
 /// Feature level from which a request changes only the rules of a retention that it names. It has no command of its own.
 pub(crate) const LEVEL_RETENTION: u32 = 24;
+/// Feature level from which a pin can get origins without a change of its claims.
+#[doc(hidden)]
+pub const LEVEL_ORIGINS: u32 = 25;
 /// Highest feature level that this version supports. A new kind of records raises it.
-pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_RETENTION {
+pub const FEATURE_LEVEL_MAX: u32 = if Kind::LEVEL_MAX > LEVEL_ORIGINS {
     Kind::LEVEL_MAX
 } else {
-    LEVEL_RETENTION
+    LEVEL_ORIGINS
 };
 
 /// Format of the body of a log entry, on disk and between peers.

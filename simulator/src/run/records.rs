@@ -146,9 +146,10 @@ impl Run {
         self.invariants.keep_only_records();
         // Only peers that knew a key must have its secret, and these peers may have left.
         let has_secrets = self.leaving.is_empty();
+        let level = self.cluster_level();
         let mut result = self
             .workload
-            .restore(&self.sim, peer, backup.clone(), has_secrets);
+            .restore(&self.sim, peer, backup.clone(), has_secrets, level);
         let deadline = self.sim.now() + RESTORE_TIMEOUT_US;
         loop {
             match result.try_recv() {

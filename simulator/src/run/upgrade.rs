@@ -20,7 +20,7 @@ impl Run {
         levels.min().unwrap_or(FEATURE_LEVEL_MAX)
     }
 
-    fn cluster_level(&self) -> u32 {
+    pub(super) fn cluster_level(&self) -> u32 {
         let newest = self.newest_snapshot();
         newest.map_or(0, |view| view.state_header.feature_level)
     }

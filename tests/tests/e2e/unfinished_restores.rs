@@ -12,7 +12,11 @@ use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, http};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use crate::{owners::run, run_test};
+use crate::{
+    owners::run,
+    run_test,
+    sites::{directory, with_gateways},
+};
 
 const WARNING: &str = "is unfinished";
 
@@ -287,5 +291,52 @@ fn copy_that_lacks_a_part_keeps_the_warning() {
         assert!(warns(new));
         restore(0, "", &original);
         assert!(!warns(new));
+    });
+}
+
+#[test]
+fn origin_brings_the_content_that_a_backup_lacks() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let copy = dir.path().display();
+        run(peer, 0, "tenant create alice --max-size 1GB");
+        let reads = [
+            ("add -r -n plain DIR", "cat plain/file"),
+            ("folder save DIR docs", "cat docs/file"),
+            (
+                "--tenant alice add -r -n own DIR",
+                "--tenant alice cat own/file",
+            ),
+        ];
+        for (store, _) in reads {
+            let files = directory(&[("file", store)]);
+            run(
+                peer,
+                0,
+                &store.replace("DIR", files.path().to_str().unwrap()),
+            );
+        }
+        run(peer, 0, &format!("backup --content {copy}"));
+        for file in fs::read_dir(dir.path()).unwrap().map(Result::unwrap) {
+            if file.file_name().to_str().unwrap().starts_with("content-") {
+                fs::remove_file(file.path()).unwrap();
+            }
+        }
+        let origin = format!("--origin http://127.0.0.1:{}", peer.gateway_port());
+        for has_pins in [false, true] {
+            let heir = Cluster::start(Setup::with_peers(1)).await;
+            let new = &heir.peers[0];
+            if has_pins {
+                assert!(run(new, 4, &format!("restore {copy}")).contains("--origin"));
+                run(new, 4, &format!("restore --dry-run {origin} {copy}"));
+                assert!(warns(new));
+            }
+            run(new, 0, &format!("restore {origin} {copy}"));
+            assert!(!warns(new));
+            for (store, read) in reads {
+                assert_eq!(run(new, 0, read), store);
+            }
+        }
     });
 }

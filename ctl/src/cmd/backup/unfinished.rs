@@ -31,9 +31,9 @@ use crate::{
 };
 
 /// Restore with the ID under which the cluster knows it. It has none in a dry run, and while a peer has an older version.
-#[derive(Default)]
-pub(in crate::cmd) struct Unfinished<'a> {
-    known: Option<(&'a Client, String)>,
+#[derive(Debug, Default)]
+pub(in crate::cmd) struct Unfinished {
+    id: Option<String>,
     /// Length of the start of the ID that all restores of this backup for the same owner share.
     whole_len: usize,
     /// Like `whole_len`, for the restores with the same list of pins.
@@ -118,7 +118,7 @@ impl CommandContext {
         RestoreSource { mut start, edit }: RestoreSource,
         (selection, other_pins): (&str, Option<&Path>),
         dry_run: bool,
-    ) -> Result<Unfinished<'_>, Error> {
+    ) -> Result<Unfinished, Error> {
         if dry_run {
             return Ok(Unfinished::default());
         }
@@ -144,7 +144,7 @@ impl CommandContext {
         match self.client.begin_restore(&start).await {
             Err(error) if is_unsupported(&error) => Ok(Unfinished::default()),
             begun => begun.map(|()| Unfinished {
-                known: Some((&self.client, start.id)),
+                id: Some(start.id),
                 whole_len,
                 list_len,
             }),
@@ -178,25 +178,25 @@ impl CommandContext {
     }
 }
 
-impl Unfinished<'_> {
+impl Unfinished {
     /// Records that the list has turned out to be the one of its records, so that its end also ends the earlier attempts.
     pub(super) fn set_whole(&mut self) {
-        if let Some((_, id)) = &mut self.known {
+        if let Some(id) = &mut self.id {
             id.truncate(self.whole_len);
         }
     }
 
     /// Records that the user accepts a changed list, so that the end also ends the earlier attempts with this list.
     pub(super) fn accept_list(&mut self) {
-        if let Some((_, id)) = &mut self.known {
+        if let Some(id) = &mut self.id {
             id.truncate(self.list_len);
         }
     }
 
-    /// Follows the last write. The restore stays unfinished unless the cluster has accepted all pins, content and records.
-    pub(in crate::cmd) async fn end(self, is_complete: bool) -> Result<(), Error> {
-        match self.known {
-            Some((client, id)) if is_complete => {
+    /// Ends the restore if the cluster has all its pins, content and records. Otherwise it stays unfinished.
+    pub(in crate::cmd) async fn end(self, client: &Client, is_complete: bool) -> Result<(), Error> {
+        match self.id {
+            Some(id) if is_complete => {
                 client.end_restores(&id).await?;
                 if let Some(text) = current_warning(client).await {
                     eprintln!(

@@ -8,7 +8,7 @@ use ipfs_cluster_protocol::api::bulk::BulkResult;
 use serde::Serialize;
 
 use super::labels::{Labels, OtherLabels};
-use crate::cmd::bulk::BulkReport;
+use crate::cmd::{backup::Unfinished, bulk::BulkReport};
 
 /// Maximum number of failed lines in the JSON output.
 const LISTED_FAILURES_MAX: usize = 10_000;
@@ -74,6 +74,8 @@ pub(super) struct Account {
     /// Whether the command takes only the part of one tenant from a backup.
     pub(super) is_of_tenant: bool,
     pub(super) gaps: Vec<Gap>,
+    /// Restores of backups, each with whether only the copies of its pins are still due.
+    pub(super) restores: Vec<(Unfinished, bool)>,
     /// Roots of the mutable files of Kubo nodes.
     pub(super) trees: Vec<String>,
     /// Names of the sources without entries.

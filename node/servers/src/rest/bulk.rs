@@ -397,5 +397,9 @@ fn to_change(
         existing,
         list,
         name: None,
+        origins: match defaults.restore {
+            true => defaults.options.origins.clone(),
+            false => Vec::new(),
+        },
     })
 }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use ipfs_cluster_ctl::client::{BulkMode, Error};
 use ipfs_cluster_protocol::{
     api::{bulk::BulkResult, overview::ProblemCode, pin::PinOptions},
+    command::LEVEL_ORIGINS,
     export::ExportedPin,
     id::Cid,
     placement::NOT_ENOUGH_PEERS,
@@ -33,6 +34,7 @@ impl Workload {
         peer: HostId,
         backup: Arc<Backup>,
         has_secrets: bool,
+        feature_level: u32,
     ) -> oneshot::Receiver<Result<(), String>> {
         let (sender, result) = oneshot::channel();
         // Uploaded content may be lost, and a pin may expire.
@@ -43,9 +45,20 @@ impl Workload {
         };
         let pins = backup.pins.iter().filter(is_stable).take(PINS_MAX);
         let pins = pins.cloned().collect();
+        // No pin has this address of the origin yet.
+        let origin = self
+            .origin
+            .as_ref()
+            .filter(|_| feature_level >= LEVEL_ORIGINS);
+        let origins = Vec::from_iter(origin.and_then(|address| {
+            let (host, id) = (address.split_once("/tcp/")?.0, address.rsplit_once('/')?.1);
+            Some(format!("{host}/tcp/1/p2p/{id}"))
+        }));
         if let Some(client) = self.record_client(sim, peer) {
             self.spawn(sim, async move {
-                let restored = client.restore_all(&backup, pins, has_secrets).await;
+                let restored = client
+                    .restore_all(&backup, pins, origins, has_secrets)
+                    .await;
                 let _ = sender.send(restored.map_err(|error| format!("{error:#}")));
             });
         }
@@ -58,6 +71,7 @@ impl RecordClient {
         &self,
         backup: &Backup,
         pins: Vec<ExportedPin>,
+        origins: Vec<String>,
         has_secrets: bool,
     ) -> anyhow::Result<()> {
         let current = self.download().await?.records;
@@ -65,7 +79,10 @@ impl RecordClient {
         self.delete(&current, &pins).await?;
         let is_known = self.begin_restore(backup).await?.is_some();
         let lines: Result<Vec<_>, _> = pins.iter().map(serde_json::to_value).collect();
-        let failed = self.change_pins(lines?, true).await?.failed;
+        let failed = self
+            .change_pins(lines?, Some(origins.clone()))
+            .await?
+            .failed;
         // The remaining peers may be too few for the factors of a pin.
         if let Some(line) = failed
             .iter()
@@ -96,6 +113,14 @@ impl RecordClient {
                 is_failed || name == Some(expected),
                 "pin {cid} has the name {name:?}, not {expected}"
             );
+            let known = restored.get(&cid).and_then(|pin| pin.origins.as_deref());
+            anyhow::ensure!(
+                is_failed
+                    || origins
+                        .iter()
+                        .all(|new| known.unwrap_or_default().contains(new)),
+                "pin {cid} has the origins {known:?}, without {origins:?}"
+            );
         }
         self.use_tokens(&backup.records).await?;
         if has_secrets {
@@ -117,7 +142,7 @@ impl RecordClient {
             self.send(key, &Change::Remove).await?;
         }
         let unpin = |line: &ExportedPin| json!({"cid": line.pin.cid.to_string(), "unpin": true});
-        self.change_pins(pins.iter().map(unpin).collect(), false)
+        self.change_pins(pins.iter().map(unpin).collect(), None)
             .await?;
         let rest = self.download().await?;
         if let Some(difference) = rest.records.difference(&Records::default()) {
@@ -130,21 +155,25 @@ impl RecordClient {
         }
     }
 
+    /// With `origins`, the request is a restore.
     async fn change_pins(
         &self,
         lines: Vec<serde_json::Value>,
-        restore: bool,
+        origins: Option<Vec<String>>,
     ) -> Result<BulkResult, Error> {
         if lines.is_empty() {
             return Ok(BulkResult::default());
         }
         let lines: String = lines.iter().map(|line| format!("{line}\n")).collect();
         let mode = BulkMode {
-            restore,
+            restore: origins.is_some(),
             ..BulkMode::default()
         };
-        let (api, options) = (self.api()?, PinOptions::default());
-        api.change_pins(lines.into(), &options, mode).await
+        let options = PinOptions {
+            origins: origins.unwrap_or_default(),
+            ..PinOptions::default()
+        };
+        self.api()?.change_pins(lines.into(), &options, mode).await
     }
 
     /// Checks that the peer can decrypt the keys.

@@ -216,8 +216,17 @@ impl PinImport<'_> {
         }
     }
 
+    /// Returns the number of the pins whose content no upload and no origin brings. A dry run asks no origin.
+    fn pins_without_source(&self) -> u64 {
+        match self.job.options.origins.is_empty() || self.job.mode.dry_run {
+            true => self.incomplete.len() as u64,
+            false => 0,
+        }
+    }
+
     /// Returns whether the cluster has refused some pins.
     fn finish(self, export: &Export) -> bool {
+        let without_source = self.pins_without_source();
         drop(self.uploader);
         let lacks_pins = !self.unplaced.is_empty() || self.account.failures > 0;
         for ((cause, has_rules), count) in self.unplaced {
@@ -232,13 +241,13 @@ impl PinImport<'_> {
             let problem = format!("no peers suit {}: {cause}", counted(count, "pin"));
             self.account.add_gap(count, problem, next);
         }
-        if let pins @ 1.. = self.incomplete.len() as u64 {
+        if without_source > 0 {
             let problem = format!(
                 "{} lacks content of {}",
                 export.dir.display(),
-                counted(pins, "pin")
+                counted(without_source, "pin")
             );
-            let next = "restore another copy of the backup, or name a source in --origin and repeat the command when the peers have fetched it";
+            let next = "restore another copy of the backup, or name a source in --origin";
             self.account.add_gap(0, problem, next);
         }
         if factors(&self.job.options).is_some() && self.account.sent.unchanged > 0 {
@@ -436,8 +445,23 @@ impl PinImport<'_> {
     /// Returns `false` after an interruption.
     async fn pin(
         &mut self,
+        mut pins: Vec<(ExportedPin, Presence)>,
+        action: BulkAction,
+    ) -> Result<bool, CommandError> {
+        let origins = &self.job.options.origins;
+        let needs_origins = |(line, _): &mut (ExportedPin, _)| {
+            !origins.is_empty() && self.incomplete.contains(&line.pin.cid)
+        };
+        let fetched = Vec::from_iter(pins.extract_if(.., needs_origins));
+        Ok(self.send(pins, action, &[]).await? && self.send(fetched, action, origins).await?)
+    }
+
+    /// Returns `false` after an interruption.
+    async fn send(
+        &mut self,
         pins: Vec<(ExportedPin, Presence)>,
         action: BulkAction,
+        origins: &[String],
     ) -> Result<bool, CommandError> {
         if pins.is_empty() {
             return Ok(true);
@@ -445,7 +469,7 @@ impl PinImport<'_> {
         let job = BulkJob {
             action,
             options: PinOptions {
-                origins: self.job.options.origins.clone(),
+                origins: origins.to_vec(),
                 ..PinOptions::default()
             },
             mode: BulkMode {
@@ -461,8 +485,7 @@ impl PinImport<'_> {
         let failed = BTreeSet::from_iter(report.sum.failed.iter().map(|line| line.cid.clone()));
         let cids = pins.iter().map(|(exported, _)| exported.pin.cid);
         // The report names the incomplete pins. Without an origin, a wait for them would only end with the timeout of the peers.
-        let cids =
-            cids.filter(|cid| !(job.options.origins.is_empty() && self.incomplete.contains(cid)));
+        let cids = cids.filter(|cid| !(origins.is_empty() && self.incomplete.contains(cid)));
         let cids = cids.filter(|cid| failed.is_empty() || !failed.contains(&cid.to_string()));
         report.imported = cids.map(|cid| cid.to_bytes().into()).collect();
         self.account.add_sent(report);
@@ -513,7 +536,7 @@ impl CommandContext {
         {
             return Ok(false);
         }
-        let has_content = import.incomplete.is_empty();
+        let has_sources = import.pins_without_source() == 0;
         let lacks_pins = import.finish(export);
         if !export.backup.records.summary.is_latest && !part.names_cids {
             let problem = format!("{} was written without a quorum", export.dir.display());
@@ -525,8 +548,8 @@ impl CommandContext {
         let has_records = self
             .import_records(job, export, (records, is_whole, lacks_pins), account)
             .await?;
-        let is_complete = has_content && has_records && !lacks_pins;
-        unfinished.end(is_complete).await?;
+        let is_sent = has_sources && has_records && !lacks_pins;
+        account.restores.push((unfinished, is_sent));
         Ok(true)
     }
 

@@ -173,6 +173,21 @@ impl CommandContext<'_> {
         self.write_row(seq, old.as_ref(), Some(&PinRow::Live(new)))
     }
 
+    /// Runs [`AddOrigins`](crate::claim::ClaimCommand::AddOrigins). It has no event, which could reveal the root of a tree.
+    pub(super) fn add_origins(&mut self, cid: &Cid, origins: &[String]) -> Result<(), StoreError> {
+        let Some((seq, old)) = self.live_row(cid)? else {
+            return Ok(());
+        };
+        let mut new = old.clone();
+        prepend_origins(&mut new.spec, origins.iter().cloned());
+        if asks_for_the_same(&old.spec, &new.spec) {
+            return Ok(());
+        }
+        new.rev = self.rev;
+        self.effects.changed.push(seq);
+        self.write_row(seq, Some(&PinRow::Live(old)), Some(&PinRow::Live(new)))
+    }
+
     fn end_claim(
         &mut self,
         (seq, content): (PinSeq, Usage),
@@ -327,10 +342,14 @@ fn add_hints(spec: &mut PinSpec, stored: &[Claim], live: Option<&LiveRow>) {
     if let Some(known) = sizes.find(|known| known.size > 0) {
         spec.size = known.size;
     }
-    let own = std::mem::take(&mut spec.origins);
-    for origin in known.flat_map(|known| &known.origins).chain(&own) {
-        if spec.origins.len() < ORIGINS_MAX && !spec.origins.contains(origin) {
-            spec.origins.push(origin.clone());
+    prepend_origins(spec, known.flat_map(|known| &known.origins).cloned());
+}
+
+/// Puts origins before those of a pin, and drops the last ones that do not fit.
+fn prepend_origins(spec: &mut PinSpec, first: impl Iterator<Item = String>) {
+    for origin in first.chain(std::mem::take(&mut spec.origins)) {
+        if spec.origins.len() < ORIGINS_MAX && !spec.origins.contains(&origin) {
+            spec.origins.push(origin);
             if spec.check_restored_limits().is_err() {
                 spec.origins.pop();
             }

@@ -114,6 +114,7 @@ impl CommandContext<'_> {
                 self.expire_versions(key, newest, *now)?
             }
             ClaimCommand::EndVersion(key, number) => self.remove_version(key, *number)?,
+            ClaimCommand::AddOrigins(cid, origins) => self.add_origins(cid, origins)?,
             ClaimCommand::Lease(lease) => self.set_lease(lease)?,
             ClaimCommand::Tree(key, command) => self.run_tree_command(key, command)?,
             ClaimCommand::RollBack { host, version } => self.roll_back(host, *version)?,

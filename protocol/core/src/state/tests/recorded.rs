@@ -85,10 +85,15 @@ fn recorded_restores_lead_to_recorded_hashes() {
     check_log(include_str!("log-level-23.txt"));
 }
 
+#[test]
+fn recorded_retention_leads_to_recorded_hashes() {
+    check_log(include_str!("log-level-24.txt"));
+}
+
 /// A new level needs a further log, whose test takes over the assertion.
 #[test]
 fn highest_level_has_a_recorded_log() {
-    let levels = check_log(include_str!("log-level-24.txt"));
+    let levels = check_log(include_str!("log-level-25.txt"));
     let has_command = |level: &u32| ![LEVEL_REVISIONS, LEVEL_RETENTION].contains(level);
     for level in (LEVEL_CLAIMS..=FEATURE_LEVEL_MAX).filter(has_command) {
         assert!(

@@ -73,6 +73,8 @@ pub struct BulkChange {
     pub list: Option<ListId>,
     /// Name to which an unpin is limited. An empty one is unknown, and stands for the only name of the pin.
     pub name: Option<String>,
+    /// Origins that a restored pin gets, even if it exists or has other owners than the operator.
+    pub origins: Vec<String>,
 }
 
 impl From<PinChange> for BulkChange {
@@ -82,6 +84,7 @@ impl From<PinChange> for BulkChange {
             existing: Existing::Replace,
             list: None,
             name: None,
+            origins: Vec::new(),
         }
     }
 }
@@ -296,6 +299,14 @@ impl Cluster {
 /// Results of changes, with their positions in the request.
 type LineResults = Vec<(usize, Result<ChangeEffect, ClusterError>)>;
 
+fn count_kept_as_applied(results: &mut LineResults) {
+    for (_, result) in results {
+        if matches!(result, Ok(ChangeEffect::Kept)) {
+            *result = Ok(ChangeEffect::Applied);
+        }
+    }
+}
+
 /// Bulk request in progress.
 struct BulkRun {
     cluster: Cluster,
@@ -365,6 +376,7 @@ impl BulkRun {
                 mut change,
                 existing,
                 list,
+                origins,
                 ..
             } = line;
             if let Some(list) = list {
@@ -377,12 +389,15 @@ impl BulkRun {
                 true => change.result(),
                 false => KnownPin::Unknown,
             };
-            let is_skipped = self.skips(&change, &pin);
-            let result = match change {
+            let (cid, is_skipped) = (change.cid(), self.skips(&change, &pin));
+            let mut result = match change {
                 change if is_skipped => self.add_names(change, &pin).await,
                 PinChange::RestoreClaims(saved) => Box::pin(self.restore(*saved, &pin)).await,
                 change => self.apply(change, intent, &pin).await,
             };
+            if result.is_ok() && !origins.is_empty() {
+                result = Box::pin(self.add_origins(cid, origins)).await.and(result);
+            }
             if let (Some(replaced), Ok(_)) = (replaced, &result) {
                 self.details.lock().replaced.insert(position, replaced);
             }
@@ -395,12 +410,7 @@ impl BulkRun {
         }
         // The pin does not stay for the earlier names either.
         if pin == KnownPin::Absent {
-            let effects = results
-                .iter_mut()
-                .filter_map(|(_, result)| result.as_mut().ok());
-            for effect in effects.filter(|effect| **effect == ChangeEffect::Kept) {
-                *effect = ChangeEffect::Applied;
-            }
+            count_kept_as_applied(&mut results);
         }
         results
     }

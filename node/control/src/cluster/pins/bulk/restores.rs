@@ -1,9 +1,12 @@
-//! Restores a line of a backup that has claims.
+//! Restores the claims and the origins of a line of a backup.
 
 use ipfs_cluster_protocol::{
-    claim::{Claim, Owner},
+    claim::{Claim, ClaimCommand, Owner},
     codec,
+    command::LEVEL_ORIGINS,
+    id::Cid,
     limits::PIN_BYTES_MAX,
+    rpc::{ClaimRequest, WriteRequest},
     state::{query, restore::SavedPin},
 };
 
@@ -72,6 +75,19 @@ impl BulkRun {
             ChangeEffect::Unchanged if is_changed => ChangeEffect::Applied,
             effect => effect,
         })
+    }
+
+    /// Gives a restored pin the origins of the request. Below their feature level, only new pins of the operator have them.
+    pub(super) async fn add_origins(
+        &self,
+        cid: Cid,
+        origins: Vec<String>,
+    ) -> Result<(), ClusterError> {
+        if !self.options.dry_run && self.cluster.has_level(LEVEL_ORIGINS).await? {
+            let request = ClaimRequest::Command(ClaimCommand::AddOrigins(cid, origins));
+            self.write(WriteRequest::Claim(request.into())).await?;
+        }
+        Ok(())
     }
 
     /// Removes the claims of denied roots on their parts, and returns one of the denials.

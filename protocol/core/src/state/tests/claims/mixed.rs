@@ -186,6 +186,9 @@ pub(in crate::state::tests) fn log() -> Vec<(CommandBatch, EntryResult)> {
             (_, id) => RestoreChange::Begin(id.to_owned(), "copy".to_owned()),
         };
         state.run(RecordChange::new::<UnfinishedRestore>(&restore).into());
+        let (n, origin) = draw(runner, (DATA, 0..3));
+        let origins = vec![format!("/dns4/{origin}.org/tcp/443/https")];
+        state.run(Command::Claim(ClaimCommand::AddOrigins(cid(n), origins)));
     }
     history.state.log
 }

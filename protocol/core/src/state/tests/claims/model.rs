@@ -346,6 +346,7 @@ impl Model {
             | ClaimCommand::Retain(..)
             | ClaimCommand::EndVersion(..)
             | ClaimCommand::ExpireVersions(..)
+            | ClaimCommand::AddOrigins(..)
             | ClaimCommand::Lease(_)
             | ClaimCommand::Tree(..)
             | ClaimCommand::Salvage(_)
