@@ -536,9 +536,8 @@ impl CommandContext {
             Fit::Unchecked if has_own_records => unfinished.accept_list(),
             _ => {}
         }
-        unfinished
-            .end(&self.client, matches!(exit, Ok(ExitReason::Success)))
-            .await?;
+        let is_complete = matches!(exit, Ok(ExitReason::Success));
+        self.end_restores([(unfinished, is_complete)]).await?;
         exit
     }
 

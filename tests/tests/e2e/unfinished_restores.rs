@@ -8,7 +8,7 @@ use std::{
 };
 
 use ipfs_cluster_ctl::files::export::{PINS, RECORDS};
-use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, http};
+use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, cluster::free_port, http};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -325,11 +325,21 @@ fn origin_brings_the_content_that_a_backup_lacks() {
         }
         let origin = format!("--origin http://127.0.0.1:{}", peer.gateway_port());
         for has_pins in [false, true] {
-            let heir = Cluster::start(Setup::with_peers(1)).await;
+            let setup = Setup::with_peers(1).with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "5s");
+            let heir = Cluster::start(setup).await;
             let new = &heir.peers[0];
             if has_pins {
                 assert!(run(new, 4, &format!("restore {copy}")).contains("--origin"));
-                run(new, 4, &format!("restore --dry-run {origin} {copy}"));
+                let dry_run = run(new, 4, &format!("restore --dry-run {origin} {copy}"));
+                assert!(dry_run.contains("without --dry-run"), "{dry_run}");
+                // Tenants do not learn the addresses of the operator.
+                let closed = format!("127.0.0.1:{}", free_port());
+                let failed = run(new, 4, &format!("restore --origin http://{closed} {copy}"));
+                let status = run(new, 0, "--tenant alice --json status own");
+                assert!(
+                    failed.contains(&closed) && !status.contains(&closed),
+                    "{failed}{status}"
+                );
                 assert!(warns(new));
             }
             run(new, 0, &format!("restore {origin} {copy}"));

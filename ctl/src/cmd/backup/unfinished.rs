@@ -192,22 +192,31 @@ impl Unfinished {
             id.truncate(self.list_len);
         }
     }
+}
 
-    /// Ends the restore if the cluster has all its pins, content and records. Otherwise it stays unfinished.
-    pub(in crate::cmd) async fn end(self, client: &Client, is_complete: bool) -> Result<(), Error> {
-        match self.id {
-            Some(id) if is_complete => {
-                client.end_restores(&id).await?;
-                if let Some(text) = current_warning(client).await {
-                    eprintln!(
-                        "warning: {text}\nnext: repeat that restore, which had another backup or selection; if `backup` has replaced its file since, use the copy FILE.old-HASH"
-                    );
-                }
+impl CommandContext {
+    /// Ends the restores that have brought back all pins, content and records. The others stay unfinished.
+    pub(in crate::cmd) async fn end_restores(
+        &self,
+        restores: impl IntoIterator<Item = (Unfinished, bool)>,
+    ) -> Result<(), Error> {
+        let (mut has_ended, mut has_stayed) = (false, false);
+        for (restore, is_complete) in restores {
+            let Some(id) = restore.id else { continue };
+            if is_complete {
+                self.client.end_restores(&id).await?;
             }
-            Some(_) => eprintln!(
+            has_ended |= is_complete;
+            has_stayed |= !is_complete;
+        }
+        if has_stayed {
+            eprintln!(
                 "note: `overview` warns until a repetition finds nothing missing, or until `restore --abandon`"
-            ),
-            None => {}
+            );
+        } else if has_ended && let Some(text) = current_warning(&self.client).await {
+            eprintln!(
+                "warning: {text}\nnext: repeat that restore, which had another backup or selection; if `backup` has replaced its file since, use the copy FILE.old-HASH"
+            );
         }
         Ok(())
     }

@@ -7,7 +7,10 @@ use std::{collections::BTreeMap, time::Duration};
 use ipfs_cluster_protocol::api::bulk::BulkResult;
 use serde::Serialize;
 
-use super::labels::{Labels, OtherLabels};
+use super::{
+    copies::Copies,
+    labels::{Labels, OtherLabels},
+};
 use crate::cmd::{backup::Unfinished, bulk::BulkReport};
 
 /// Maximum number of failed lines in the JSON output.
@@ -76,6 +79,8 @@ pub(super) struct Account {
     pub(super) gaps: Vec<Gap>,
     /// Restores of backups, each with whether only the copies of its pins are still due.
     pub(super) restores: Vec<(Unfinished, bool)>,
+    /// Whether a backup lacks content, which the peers have to fetch.
+    pub(super) lacks_content: bool,
     /// Roots of the mutable files of Kubo nodes.
     pub(super) trees: Vec<String>,
     /// Names of the sources without entries.
@@ -108,6 +113,18 @@ impl Account {
         self.imported.sort_unstable();
         self.imported.dedup();
         std::mem::take(&mut self.imported)
+    }
+
+    /// Returns the restores, each with whether it is complete. Without a wait, peers may still be pinning the uploaded content.
+    pub(super) fn take_restores(
+        &mut self,
+        copies: &Copies,
+        has_waited: bool,
+    ) -> Vec<(Unfinished, bool)> {
+        let is_fetching = copies.fetching > 0 && (has_waited || self.lacks_content);
+        let has_copies = copies.missing == 0 && !is_fetching;
+        let restores = self.restores.drain(..);
+        Vec::from_iter(restores.map(|(restore, is_sent)| (restore, is_sent && has_copies)))
     }
 
     pub(super) fn leave_out(&mut self, reason: LeftOut) {

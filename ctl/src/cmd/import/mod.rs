@@ -38,7 +38,6 @@ use ipfs_cluster_protocol::api::{
 use self::{
     account::{Account, LeftOut},
     archives::OnlyFlags,
-    copies::Copies,
     intake::Intake,
     lists::Lists,
     report::ImportReport,
@@ -218,7 +217,6 @@ impl CommandContext {
             (true, Some(timeout)) => Instant::now().checked_add(timeout),
             (true, None) => None,
         };
-        let needs_copies = args.wait || !job.options.origins.is_empty();
         let checked = async {
             let imported = account.take_imported();
             if !args.wait {
@@ -244,24 +242,10 @@ impl CommandContext {
             }
             copies = Box::pin(checked) => copies?,
         };
-        self.end_restores(&mut account, &copies, needs_copies)
-            .await?;
+        let restores = account.take_restores(&copies, args.wait);
+        self.end_restores(restores).await?;
         self.import_trees(&mut account).await;
         self.print_import(&ImportReport::new(account, Some(copies), args.wait))
-    }
-
-    /// Ends the restores that lack nothing. Without `needs_copies`, peers may still be pinning the content that they have got.
-    async fn end_restores(
-        &self,
-        account: &mut Account,
-        copies: &Copies,
-        needs_copies: bool,
-    ) -> Result<(), CommandError> {
-        let has_copies = copies.missing == 0 && (copies.fetching == 0 || !needs_copies);
-        for (restore, is_sent) in std::mem::take(&mut account.restores) {
-            restore.end(&self.client, is_sent && has_copies).await?;
-        }
-        Ok(())
     }
 
     /// Links the roots of the mutable files that have their copies. Their pins keep the content in any case.

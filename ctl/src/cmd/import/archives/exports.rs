@@ -228,6 +228,7 @@ impl PinImport<'_> {
     fn finish(self, export: &Export) -> bool {
         let without_source = self.pins_without_source();
         drop(self.uploader);
+        self.account.lacks_content |= !self.incomplete.is_empty();
         let lacks_pins = !self.unplaced.is_empty() || self.account.failures > 0;
         for ((cause, has_rules), count) in self.unplaced {
             let next = match has_rules {
@@ -247,7 +248,10 @@ impl PinImport<'_> {
                 export.dir.display(),
                 counted(without_source, "pin")
             );
-            let next = "restore another copy of the backup, or name a source in --origin";
+            let next = match self.job.options.origins.is_empty() {
+                true => "restore another copy of the backup, or name a source in --origin",
+                false => "repeat the command without --dry-run, so that the peers ask the origins",
+            };
             self.account.add_gap(0, problem, next);
         }
         if factors(&self.job.options).is_some() && self.account.sent.unchanged > 0 {

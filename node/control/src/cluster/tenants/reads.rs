@@ -9,6 +9,7 @@ use ipfs_cluster_protocol::{
         selection::PinConditions,
         status::{GlobalPinInfo, PinTypeFilter, StatusFilter},
     },
+    claim::Claim,
     id::{Cid, MemberNo, PinSeq},
     limits::LIST_PAGE_PINS_MAX,
     pin::{Pin, PinSpec, Replication},
@@ -34,7 +35,7 @@ use crate::cluster::{
 #[derive(Debug)]
 pub(in crate::cluster) struct SeenPin {
     pub(in crate::cluster) pin: Pin,
-    /// Whether the pin has other owners, whose origins the errors of the peers may name.
+    /// Whether the pin has other owners, or origins of others, which the errors of the peers may name.
     pub(in crate::cluster) is_shared: bool,
 }
 
@@ -98,10 +99,14 @@ impl Cluster {
     }
 
     fn seen(&self, request: TenantRequest) -> SeenPin {
-        let pin = self.with_own_options(request.pin, request.claim.spec, request.claim.since);
+        self.seen_by(request.claim, request.pin, request.is_shared)
+    }
+
+    fn seen_by(&self, claim: Claim, pin: Pin, has_other_owners: bool) -> SeenPin {
+        let is_foreign = |origin| !claim.spec.origins.contains(origin);
         SeenPin {
-            pin,
-            is_shared: request.is_shared,
+            is_shared: has_other_owners || pin.spec.origins.iter().any(is_foreign),
+            pin: self.with_own_options(pin, claim.spec, claim.since),
         }
     }
 
@@ -137,10 +142,7 @@ impl Cluster {
                 }
             };
             let is_shared = pin.claims.as_ref().is_some_and(|claims| claims.count > 1);
-            Ok(claim.map(|claim| SeenPin {
-                pin: cluster.with_own_options(pin, claim.spec, claim.since),
-                is_shared,
-            }))
+            Ok(claim.map(|claim| cluster.seen_by(claim, pin, is_shared)))
         })
         .await
     }
