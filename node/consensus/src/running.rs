@@ -16,7 +16,7 @@ use ipfs_cluster_protocol::{
 use ipfs_cluster_runtime::member_watch::ClusterIdentity;
 use openraft::{EmptyNode, Instant as _, async_runtime::WatchReceiver};
 use tokio::{
-    sync::{Mutex, Notify, Semaphore},
+    sync::{Mutex, Notify, Semaphore, watch},
     task::JoinSet,
     time::{Instant, sleep, timeout, timeout_at},
 };
@@ -58,6 +58,9 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum time for which a removed peer still votes.
 const VOTE_END_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Maximum time for which a stop waits for the current work of the state machine.
+const STATE_MACHINE_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// openraft between a start and the next stop, with the data that its tasks share.
 pub(super) struct RunningRaft {
     shared: Arc<Shared>,
@@ -74,6 +77,8 @@ pub(super) struct RunningRaft {
     leaving_until: parking_lot::Mutex<Option<Instant>>,
     /// Permits for checks of unknown peers.
     pub(super) membership_checks: Semaphore,
+    /// See [`StateMachine::has_stopped`].
+    has_stopped: watch::Sender<bool>,
 }
 
 impl Deref for RunningRaft {
@@ -241,6 +246,7 @@ impl Consensus {
                 state: shared.state.clone(),
             };
             let config = Arc::new(raft::config().map_err(io::Error::other)?);
+            let has_stopped = watch::Sender::new(false);
             let machine = StateMachine {
                 store: shared.state.clone(),
                 local_peer: shared.streams.local(),
@@ -248,6 +254,7 @@ impl Consensus {
                 state_check: shared.state_check.clone(),
                 events: shared.events.clone(),
                 mirrors: shared.mirrors.clone(),
+                has_stopped: has_stopped.subscribe(),
             };
             // The server must know the members before it accepts the first stream.
             machine.publish_members().await?;
@@ -271,6 +278,7 @@ impl Consensus {
                 membership_wakeup: Notify::new(),
                 leaving_until: parking_lot::Mutex::default(),
                 membership_checks: Semaphore::new(membership_check::CONCURRENT_CHECKS_MAX),
+                has_stopped,
             });
             // A new cluster needs its first entries immediately.
             running.membership_wakeup.notify_one();
@@ -378,10 +386,16 @@ impl Consensus {
         let running = self.0.running.send_replace(None);
         let mut tasks = std::mem::take(&mut *self.0.tasks.lock());
         tasks.shutdown().await;
-        if let Some(running) = running
-            && let Err(e) = running.raft.shutdown().await
-        {
+        let Some(running) = running else {
+            return;
+        };
+        if let Err(e) = running.raft.shutdown().await {
             warn!(error = %e, "failed to stop openraft");
+        }
+        running.has_stopped.send_replace(true);
+        let ended = timeout(STATE_MACHINE_STOP_TIMEOUT, running.has_stopped.closed());
+        if ended.await.is_err() {
+            warn!("failed to stop state machine in time");
         }
     }
 

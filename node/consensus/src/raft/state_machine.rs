@@ -19,6 +19,7 @@ use openraft::{
     storage::{EntryResponder, RaftStateMachine},
 };
 use roaring::RoaringTreemap;
+use tokio::sync::watch;
 
 use super::{
     CommandOutcomes, EncodedBatch, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, wire,
@@ -45,6 +46,8 @@ pub(crate) struct StateMachine {
     pub(crate) state_check: StateCheck,
     pub(crate) events: EventLog,
     pub(crate) mirrors: Mirrors,
+    /// Set when openraft has stopped. Its worker runs on, and the sender learns of the end from the drop of this receiver.
+    pub(crate) has_stopped: watch::Receiver<bool>,
 }
 
 /// Content of a snapshot.
@@ -121,6 +124,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut batches = entries.ready_chunks(APPLY_BATCH_MAX);
         while let Some(batch) = batches.next().await {
+            // The next start applies these entries. openraft expects that the stream is read to its end.
+            if *self.has_stopped.borrow() {
+                continue;
+            }
             let mut entries = Vec::with_capacity(batch.len());
             let mut responders = Vec::with_capacity(batch.len());
             for item in batch {

@@ -15,7 +15,10 @@ use ipfs_cluster_runtime::env::real;
 use ipfs_cluster_tests::stubs::{cid, log::Log};
 use openraft::async_runtime::WatchReceiver;
 use tempfile::TempDir;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 
 use super::memory_net::MemoryNet;
 use crate::{
@@ -340,6 +343,47 @@ async fn shutdown_during_writes_logs_no_errors() {
     join_all(peers.iter().map(Consensus::shutdown)).await;
     writes.await.unwrap();
     assert_eq!(log.lines_with(" ERROR "), 0, "{log:?}");
+}
+
+#[tokio::test]
+async fn shutdown_ends_the_state_machine_before_it_closes_the_state() {
+    let (log, _guard) = Log::start();
+    let cluster = TestCluster::new();
+    let first = cluster.start(1).await.remove(0);
+    let before = must_pin(&first, 1).await.index;
+    let (raft, (release, released)) = (first.running().unwrap().raft.clone(), oneshot::channel());
+    let delay = raft.external_state_machine_request(|machine| {
+        Box::pin(async {
+            released.await.unwrap();
+            machine.publish_members().await.unwrap();
+        })
+    });
+    delay.await.unwrap();
+    let stop = async {
+        let metrics = raft.wait(Some(TIMEOUT));
+        let committed = metrics.metrics(
+            |m| m.local_committed.is_some_and(|id| id.index > before.0),
+            "commit",
+        );
+        committed.await.unwrap();
+        let mut shutdown = std::pin::pin!(first.shutdown());
+        let early = timeout(Duration::from_millis(500), &mut shutdown).await;
+        assert!(early.is_err(), "the state machine still runs");
+        release.send(()).unwrap();
+        shutdown.await;
+    };
+    let (written, ()) = tokio::join!(propose(&first, pin(2)), stop);
+    assert!(
+        matches!(written, Ok(_) | Err(WriteError::Unknown(_))),
+        "{written:?}"
+    );
+    assert_eq!(log.lines_with(" ERROR "), 0, "{log:?}");
+    assert_eq!(log.lines_with("failed to stop"), 0, "{log:?}");
+
+    drop((first, raft));
+    let again = cluster.open(1).await;
+    must_pin(&again, 3).await;
+    assert!(is_pinned(&again, 2).await);
 }
 
 #[tokio::test]

@@ -39,6 +39,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Files {
             state_check,
             events: EventLog::new(LogIndex(0), Timestamp(0)),
             mirrors: Default::default(),
+            has_stopped: watch::Sender::new(false).subscribe(),
         };
         Ok((dir, store, machine))
     }
