@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use ipfs_cluster_core::{
     id::{Cid, PeerId},
     other_names::RemovedName,
-    pin::{PinMode, PinType},
+    pin::{OptionTexts, PinMode, PinType},
     placement::{MAX_SIZE_KEY, PlacementOptions, RULES_KEY},
     time::Timestamp,
 };
@@ -116,20 +116,32 @@ impl BulkLine {
                 .collect();
         }
         PlacementOptions::inherit(&mut metadata, &options.metadata);
+        let name = or_clone(self.name, &options.name);
+        let user_allocations = or_clone(self.user_allocations, &options.user_allocations);
+        let mut origins = self.origins.unwrap_or_default();
+        if !options.origins.is_empty() {
+            let texts = OptionTexts {
+                name: &name,
+                metadata: &metadata,
+                origins: &origins,
+                user_allocations: &user_allocations,
+            };
+            origins = texts.origins_after(&options.origins);
+        }
         let pin = Pin {
             replication_factor_min: or(self.replication_factor_min, options.replication_factor_min),
             replication_factor_max: or(self.replication_factor_max, options.replication_factor_max),
-            name: or_clone(self.name, &options.name),
+            name,
             mode: self.mode.unwrap_or(options.mode),
             shard_size: or(self.shard_size, options.shard_size),
-            user_allocations: Some(or_clone(self.user_allocations, &options.user_allocations)),
+            user_allocations: Some(user_allocations),
             expire_at: match self.expire_at {
                 Some(at) if at == NEVER.into() => Time::ZERO,
                 at => or(at, Time::from_option(options.expire_at)),
             },
             metadata: Some(metadata),
             pin_update: self.pin_update,
-            origins: Some(join_origins(&options.origins, self.origins)),
+            origins: Some(origins),
             cid,
             pin_type: self.pin_type.unwrap_or_default(),
             allocations: self.allocations.unwrap_or_default(),
@@ -144,17 +156,6 @@ impl BulkLine {
             requests: self.requests.unwrap_or_default(),
         }
     }
-}
-
-/// Returns the origins of a request, followed by as many origins of a line as a pin can have.
-fn join_origins(requested: &[String], own: Option<Vec<String>>) -> Vec<String> {
-    let own = own.unwrap_or_default();
-    if requested.is_empty() {
-        return own;
-    }
-    let others = own.into_iter().filter(|own| !requested.contains(own));
-    let all = requested.iter().cloned().chain(others);
-    all.take(ipfs_cluster_core::limits::ORIGINS_MAX).collect()
 }
 
 /// Returns `default` for a missing or zero value.
@@ -290,6 +291,25 @@ mod tests {
         let pin = read(&format!("{{\"cid\":\"{CID}\"}}")).pin;
         let expected = options().to_spec(pin.cid, (-1, -1)).unwrap();
         assert_eq!(pin.to_spec((-1, -1)).unwrap(), expected);
+    }
+
+    #[test]
+    fn origins_of_the_query_never_make_a_pin_too_large() {
+        let origin = |n| format!("/dns/{n}.example.org/tcp/443/https");
+        let text = "x".repeat(ipfs_cluster_core::limits::SPEC_BYTES_MAX - 100);
+        let line = BulkLine {
+            metadata: Some([("k".to_owned(), text)].into()),
+            origins: Some(vec![origin(1), origin(2)]),
+            ..BulkLine::default()
+        };
+        let options = PinOptions {
+            origins: vec![origin(3)],
+            ..PinOptions::default()
+        };
+        let pin = line.into_pin(CID.parse().unwrap(), &options).pin;
+        let spec = pin.to_spec((-1, -1)).unwrap();
+        assert_eq!(spec.check_limits(), Ok(()));
+        assert_eq!(spec.origins, [origin(3), origin(1)]);
     }
 
     #[test]

@@ -285,6 +285,28 @@ impl OptionTexts<'_> {
         self.check_other_limits()
     }
 
+    /// Returns these origins, followed by the own ones, each once and as far as they fit.
+    ///
+    /// The state machine uses this, so the result must be the same in all versions.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn origins_after(&self, first: &[String]) -> Vec<String> {
+        let mut all = Vec::new();
+        for origin in first.iter().chain(self.origins) {
+            if all.len() < ORIGINS_MAX && !all.contains(origin) {
+                all.push(origin.clone());
+                let texts = OptionTexts {
+                    origins: &all,
+                    ..*self
+                };
+                if texts.check_other_limits().is_err() {
+                    all.pop();
+                }
+            }
+        }
+        all
+    }
+
     fn has_long_name(&self) -> bool {
         // Most names are short, and then need no count of the characters.
         self.name.len() > NAME_CHARS_MAX && self.name.chars().count() > NAME_CHARS_MAX
@@ -349,6 +371,12 @@ impl PinSpec {
     #[must_use]
     pub fn has_long_name(&self) -> bool {
         self.texts().has_long_name()
+    }
+
+    /// See [`OptionTexts::origins_after`].
+    #[doc(hidden)]
+    pub fn prepend_origins(&mut self, first: &[String]) {
+        self.origins = self.texts().origins_after(first);
     }
 
     fn texts(&self) -> OptionTexts<'_> {

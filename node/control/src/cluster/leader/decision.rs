@@ -291,17 +291,8 @@ pub(in crate::cluster) fn raised_by_import(own: &PinSpec, wanted: &PinSpec) -> P
     if labeled.check_restored_limits().is_ok() {
         raised = labeled;
     }
-    if wanted.origins.iter().all(|o| own.origins.contains(o)) {
-        return raised;
-    }
-    raised.origins.clear();
-    for origin in wanted.origins.iter().chain(&own.origins) {
-        if !raised.origins.contains(origin) {
-            raised.origins.push(origin.clone());
-            if raised.check_restored_limits().is_err() {
-                raised.origins.pop();
-            }
-        }
+    if !wanted.origins.iter().all(|o| own.origins.contains(o)) {
+        raised.prepend_origins(&wanted.origins);
     }
     raised
 }

@@ -6,7 +6,6 @@ use crate::{
     command::LEVEL_VERSIONS,
     event::EventType,
     id::{Cid, MemberNo, PinSeq},
-    limits::ORIGINS_MAX,
     mutation::{Mutation, is_injected},
     pin::{Holders, PinSpec, PinType},
     state::{
@@ -179,7 +178,7 @@ impl CommandContext<'_> {
             return Ok(());
         };
         let mut new = old.clone();
-        prepend_origins(&mut new.spec, origins.iter().cloned());
+        new.spec.prepend_origins(origins);
         if asks_for_the_same(&old.spec, &new.spec) {
             return Ok(());
         }
@@ -342,17 +341,6 @@ fn add_hints(spec: &mut PinSpec, stored: &[Claim], live: Option<&LiveRow>) {
     if let Some(known) = sizes.find(|known| known.size > 0) {
         spec.size = known.size;
     }
-    prepend_origins(spec, known.flat_map(|known| &known.origins).cloned());
-}
-
-/// Puts origins before those of a pin, and drops the last ones that do not fit.
-fn prepend_origins(spec: &mut PinSpec, first: impl Iterator<Item = String>) {
-    for origin in first.chain(std::mem::take(&mut spec.origins)) {
-        if spec.origins.len() < ORIGINS_MAX && !spec.origins.contains(&origin) {
-            spec.origins.push(origin);
-            if spec.check_restored_limits().is_err() {
-                spec.origins.pop();
-            }
-        }
-    }
+    let origins = known.flat_map(|known| &known.origins);
+    spec.prepend_origins(&Vec::from_iter(origins.cloned()));
 }
