@@ -91,6 +91,10 @@ pub(crate) enum Action {
         file: u64,
     },
     RemoveKey,
+    /// Restores an expired pin with a new origin. This changes only the origins of an existing pin.
+    AddOrigin {
+        file: u64,
+    },
     CollectGarbage,
     /// Removes all extra pins of the peer.
     UnpinExtra,

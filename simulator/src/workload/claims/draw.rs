@@ -28,10 +28,11 @@ enum Kind {
     RemoveSite,
     Publish,
     RemoveKey,
+    AddOrigin,
     CollectGarbage,
 }
 
-const WEIGHTS: [(u64, Kind); 16] = [
+const WEIGHTS: [(u64, Kind); 17] = [
     (9, Kind::Pin),
     (4, Kind::Upload),
     (11, Kind::Shards),
@@ -47,6 +48,7 @@ const WEIGHTS: [(u64, Kind); 16] = [
     (5, Kind::RemoveSite),
     (6, Kind::Publish),
     (2, Kind::RemoveKey),
+    (4, Kind::AddOrigin),
     (3, Kind::CollectGarbage),
 ];
 
@@ -120,6 +122,9 @@ impl Draw<'_> {
             Kind::RemoveKey => self.pick(|_, action| {
                 matches!(action, Action::Publish { .. }).then_some(Action::RemoveKey)
             })?,
+            Kind::AddOrigin => Action::AddOrigin {
+                file: self.claimed()?,
+            },
             Kind::CollectGarbage => Action::CollectGarbage,
         })
     }

@@ -18,6 +18,7 @@ use crate::{
         content,
         http::{self, Body, Failure, Reply},
         request::is_rejection,
+        with_closed_port,
     },
     world::{HostId, Micros, World, virtual_now},
 };
@@ -129,10 +130,19 @@ impl ClaimClient {
                 return Box::pin(self.act_for_tenant(tenant, action)).await;
             }
             Action::RemoveKey => (REST_PORT, format!("DELETE /keys/{key}")),
+            Action::AddOrigin { file } => return self.add_origin(file).await,
             Action::CollectGarbage => return self.collect_garbage().await,
             Action::UnpinExtra => return self.unpin_extra().await,
         };
         self.send(port, &request, Body::empty()).await.map(drop)
+    }
+
+    async fn add_origin(&self, file: u64) -> Result<(), Failed> {
+        let origin = self.origin.as_deref();
+        let origin = origin.and_then(|address| with_closed_port(address, self.number));
+        let path = format!("/pins?restore=true&origins={}", origin.unwrap_or_default());
+        let line = json!({"cid": cid(file), "expire_at": "2000-01-01T00:00:00Z"});
+        self.post(&path, &line).await
     }
 
     /// Follows the advice of a peer that keeps the content of interrupted writes, so that a later collection can succeed.

@@ -17,7 +17,7 @@ use super::{Backup, RecordClient};
 use crate::{
     records::{Change, Key, Kind, Records},
     simulation::Simulation,
-    workload::{Form, Workload},
+    workload::{Form, Workload, with_closed_port},
     world::HostId,
 };
 
@@ -50,10 +50,7 @@ impl Workload {
             .origin
             .as_ref()
             .filter(|_| feature_level >= LEVEL_ORIGINS);
-        let origins = Vec::from_iter(origin.and_then(|address| {
-            let (host, id) = (address.split_once("/tcp/")?.0, address.rsplit_once('/')?.1);
-            Some(format!("{host}/tcp/1/p2p/{id}"))
-        }));
+        let origins = Vec::from_iter(origin.and_then(|address| with_closed_port(address, 0)));
         if let Some(client) = self.record_client(sim, peer) {
             self.spawn(sim, async move {
                 let restored = client
