@@ -308,6 +308,8 @@ fn repeated_import_uses_new_origin() {
         let import = ["import", "--wait", file.to_str().unwrap()];
         let (code, out, err) = peer.ctl(&import);
         assert!(code == 4 && out.contains(" 1 not found"), "{out}{err}");
+        let note = format!("still waiting, and {cid} has an error: ");
+        assert_eq!(err.matches(&note).count(), 1, "{err}");
         let node = crate::get(&other, "/id").await;
         let origin = node["ipfs"]["addresses"][0].as_str().unwrap();
         let (code, out, err) = peer.ctl(&[&import[..], &["--origin", origin]].concat());
@@ -685,7 +687,8 @@ fn changes_during_the_wait_prevent_the_verdict() {
                 "--wait",
                 &url,
             ]);
-            let import = import.stdout(Stdio::piped()).spawn().unwrap();
+            import.stdout(Stdio::piped()).stderr(Stdio::piped());
+            let import = import.spawn().unwrap();
             peer.wait_for_ctl(&["pin", "ls"], &late.cid.to_string())
                 .await;
             peer.wait_for_ctl(&["status", &early], "PINNED").await;
@@ -700,6 +703,10 @@ fn changes_during_the_wait_prevent_the_verdict() {
                 output.status.code() == Some(4) && text.contains(problem),
                 "{text}"
             );
+            let steps = String::from_utf8_lossy(&output.stderr);
+            assert!(!steps.contains("pin explain"), "{steps}");
+            let repeats = steps.contains("to bring back the removed pins");
+            assert_eq!(repeats, problem.contains("removed"), "{steps}");
         }
     });
 }

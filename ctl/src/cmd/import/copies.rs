@@ -56,6 +56,9 @@ pub(super) struct Copies {
     pub(super) fetching: u64,
     /// Number of pins whose content no peer could fetch.
     pub(super) missing: u64,
+    /// Number of the missing pins that somebody has removed meanwhile.
+    #[serde(skip)]
+    pub(super) removed: u64,
     /// Pins whose copies an older peer cannot count or hash.
     pub(super) unchecked: u64,
     /// Pins whose content no peer could fetch, up to a maximum number.
@@ -75,6 +78,8 @@ struct Round {
     open: Cids,
     /// Pins that need another attempt.
     failed: Vec<Cid>,
+    /// One of the open pins with the error of a peer.
+    error: Option<(Cid, String)>,
 }
 
 /// Pin without a copy, with the error of a peer.
@@ -124,6 +129,7 @@ impl CommandContext {
         let mut unhashed = HashSet::from_iter(all.iter().filter(|_| for_verdict).map(|cid| &**cid));
 
         let (mut retried, mut named) = (for_verdict.then(HashSet::new), BTreeSet::new());
+        let mut has_named_error = false;
         loop {
             let started_at = Instant::now();
             let is_whole = open.len() == all.len();
@@ -150,6 +156,11 @@ impl CommandContext {
                 return Ok(copies);
             }
             self.name_obstacles(&bar, &mut named).await;
+            if let Some((cid, error)) = round.error.filter(|_| !has_named_error) {
+                has_named_error = true;
+                let error = printable(&error);
+                bar.suspend(|| eprintln!("note: still waiting, and {cid} has an error: {error}"));
+            }
             // A check of many pins takes longer, and should not keep the cluster busy.
             sleep(CHECK_INTERVAL.max(started_at.elapsed())).await;
         }
@@ -211,6 +222,11 @@ impl CommandContext {
                     continue;
                 }
 
+                if pin.state != CopiesState::NotPinned && !pin.error.is_empty() {
+                    round
+                        .error
+                        .get_or_insert_with(|| (pin.cid, pin.error.clone()));
+                }
                 if matches!(pin.state, CopiesState::Missing | CopiesState::Failing)
                     && retried.as_mut().is_some_and(|all| all.insert(cid.clone()))
                 {
@@ -248,6 +264,7 @@ impl Copies {
             CopiesState::Fetching | CopiesState::Failing => self.fetching += 1,
             CopiesState::Unknown => self.unchecked += 1,
             CopiesState::NotPinned => {
+                self.removed += 1;
                 pin.error = "the pin was removed during the import".to_owned();
                 self.add_missing(pin);
             }

@@ -121,7 +121,10 @@ impl ImportReport {
         if copies.unchecked > 0 {
             steps.push("keep the source, upgrade the peer, and repeat the command");
         }
-        if copies.missing > 0 {
+        if copies.removed > 0 {
+            steps.push("keep the source, and repeat the command to bring back the removed pins");
+        }
+        if copies.missing > copies.removed {
             steps.push(
                 "keep the source, and find the cause with `ipfs-cluster-ctl pin explain CID`; \
                  --origin names a node or gateway that has the content",
