@@ -78,7 +78,7 @@ pub(super) struct RunningRaft {
     /// Permits for checks of unknown peers.
     pub(super) membership_checks: Semaphore,
     /// See [`StateMachine::has_stopped`].
-    has_stopped: watch::Sender<bool>,
+    pub(super) has_stopped: watch::Sender<bool>,
 }
 
 impl Deref for RunningRaft {

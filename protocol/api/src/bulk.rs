@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use ipfs_cluster_core::{
     id::{Cid, PeerId},
+    limits::ORIGINS_MAX,
     other_names::RemovedName,
     pin::{OptionTexts, PinMode, PinType},
     placement::{MAX_SIZE_KEY, PlacementOptions, RULES_KEY},
@@ -120,6 +121,8 @@ impl BulkLine {
         let user_allocations = or_clone(self.user_allocations, &options.user_allocations);
         let mut origins = self.origins.unwrap_or_default();
         if !options.origins.is_empty() {
+            // Each origin costs a check of all options.
+            origins.truncate(ORIGINS_MAX);
             let texts = OptionTexts {
                 name: &name,
                 metadata: &metadata,
@@ -294,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn origins_of_the_query_never_make_a_pin_too_large() {
+    fn origins_of_the_query_displace_those_of_a_large_pin() {
         let origin = |n| format!("/dns/{n}.example.org/tcp/443/https");
         let text = "x".repeat(ipfs_cluster_core::limits::SPEC_BYTES_MAX - 100);
         let line = BulkLine {

@@ -233,6 +233,21 @@ fn list_does_not_inherit_expiry() {
 }
 
 #[test]
+fn list_changes_a_pin_only_for_a_new_origin() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let cid = add(peer, "no-pin=true", b"content").await;
+        let [a, b] = [1, 2].map(|port| format!("/ip4/127.0.0.1/tcp/{port}/http"));
+        for (origins, unchanged) in [([&a, &a], 0), ([&a, &a], 1), ([&b, &a], 0), ([&b, &a], 1)] {
+            let line = serde_json::json!({"cid": cid, "origins": origins}).to_string();
+            let plan = run(peer, 0, &format!("pin sync --yes {}", list(peer, &line)));
+            assert!(plan.contains(&format!(", {unchanged} unchanged")), "{plan}");
+        }
+    });
+}
+
+#[test]
 fn listed_pin_keeps_its_options() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;

@@ -209,8 +209,7 @@ impl SyncPlan {
             && wanted.replication_factor_max == pin.replication_factor_max
             && wanted.expire_at.whole_seconds() == pin.expire_at.whole_seconds()
             && wanted.metadata == pin.metadata
-            && wanted.origins.as_deref().unwrap_or_default()
-                == pin.origins.as_deref().unwrap_or_default();
+            && (wanted.origins.iter().flatten()).all(|origin| options.origins.contains(origin));
         (!is_same).then_some(wanted)
     }
 

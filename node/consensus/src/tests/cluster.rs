@@ -366,7 +366,14 @@ async fn shutdown_ends_the_state_machine_before_it_closes_the_state() {
             "commit",
         );
         committed.await.unwrap();
+        let mut has_stopped = first.running().unwrap().has_stopped.subscribe();
         let mut shutdown = std::pin::pin!(first.shutdown());
+        tokio::select! {
+            biased;
+            () = &mut shutdown => panic!("the state machine still runs"),
+            stopped = has_stopped.wait_for(|stopped| *stopped) => drop(stopped.unwrap()),
+        }
+        drop(has_stopped);
         let early = timeout(Duration::from_millis(500), &mut shutdown).await;
         assert!(early.is_err(), "the state machine still runs");
         release.send(()).unwrap();
@@ -374,7 +381,7 @@ async fn shutdown_ends_the_state_machine_before_it_closes_the_state() {
     };
     let (written, ()) = tokio::join!(propose(&first, pin(2)), stop);
     assert!(
-        matches!(written, Ok(_) | Err(WriteError::Unknown(_))),
+        matches!(written, Err(WriteError::Unknown(_))),
         "{written:?}"
     );
     assert_eq!(log.lines_with(" ERROR "), 0, "{log:?}");

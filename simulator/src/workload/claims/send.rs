@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use ipfs_cluster_ctl::client::Connector;
 use ipfs_cluster_protocol::{
-    api::{error::NOT_PINNED, pin::PinOptions},
+    api::{bulk::BulkResult, error::NOT_PINNED, pin::PinOptions},
     time::Timestamp,
 };
 use serde_json::{Value, json};
@@ -140,9 +140,14 @@ impl ClaimClient {
     async fn add_origin(&self, file: u64) -> Result<(), Failed> {
         let origin = self.origin.as_deref();
         let origin = origin.and_then(|address| with_closed_port(address, self.number));
-        let path = format!("/pins?restore=true&origins={}", origin.unwrap_or_default());
+        let origin = origin.ok_or_else(|| (Outcome::Rejected, "no origin".to_owned()))?;
+        let request = format!("POST /pins?restore=true&origins={origin}");
         let line = json!({"cid": cid(file), "expire_at": "2000-01-01T00:00:00Z"});
-        self.post(&path, &line).await
+        let reply = self.send(REST_PORT, &request, Body::json(&line)).await?;
+        match serde_json::from_str::<BulkResult>(reply.body()) {
+            Ok(result) if result.failed.is_empty() => Ok(()),
+            _ => Err((Outcome::Unknown, reply.body().to_owned())),
+        }
     }
 
     /// Follows the advice of a peer that keeps the content of interrupted writes, so that a later collection can succeed.
