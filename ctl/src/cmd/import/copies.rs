@@ -56,7 +56,7 @@ pub(super) struct Copies {
     pub(super) fetching: u64,
     /// Number of pins whose content no peer could fetch.
     pub(super) missing: u64,
-    /// Number of the missing pins that somebody has removed meanwhile.
+    /// Number of the missing pins that the cluster no longer has.
     #[serde(skip)]
     pub(super) removed: u64,
     /// Pins whose copies an older peer cannot count or hash.
