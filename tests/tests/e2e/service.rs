@@ -118,10 +118,16 @@ fn export_import_round_trip() {
             let pinned = cluster.peers[0].request("POST", &path).await.unwrap();
             assert_eq!(pinned.status, 200, "{}", pinned.text());
         }
-        let (code, exported, err) = service(&cluster.peers[0], &["state", "export"]);
-        assert_eq!((code, exported.lines().count()), (Some(0), 3), "{err}");
-        for peer in &mut cluster.peers {
-            peer.stop().await;
+        let (code, exported, err) = service(&cluster.peers[1], &["state", "export"]);
+        assert_eq!((code, exported.lines().count(), &*err), (Some(0), 3, ""));
+        for (stopped, cause) in [(1..3, "by a quorum"), (0..1, "is stopped")] {
+            for peer in &mut cluster.peers[stopped] {
+                peer.stop().await;
+            }
+            let (code, own, err) = service(&cluster.peers[0], &["state", "export"]);
+            assert_eq!((code, sorted(&own)), (Some(0), sorted(&exported)), "{err}");
+            let warning = format!("{cause}, so the export can lack the latest changes");
+            assert!(err.contains(&warning), "{err}");
         }
         let first = &cluster.peers[0];
         let file = first.dir.join("pins.json");
