@@ -244,6 +244,8 @@ fn list_changes_a_pin_only_for_a_new_origin() {
             let plan = run(peer, 0, &format!("pin sync --yes {}", list(peer, &line)));
             assert!(plan.contains(&format!(", {unchanged} unchanged")), "{plan}");
         }
+        let pin = get(peer, &format!("/allocations/{cid}")).await;
+        assert_eq!(pin["origins"], serde_json::json!([b, a]));
     });
 }
 

@@ -674,7 +674,7 @@ fn changes_during_the_wait_prevent_the_verdict() {
         let other = other_cluster(temp.path()).await;
         let url = format!("http://127.0.0.1:{}", other.rest_port());
         let early = add(&other, "", b"early").await;
-        for problem in ["was removed during the import", "has gained 1 pin during"] {
+        for problem in ["was removed during this command", "has gained 1 pin during"] {
             // The import waits until this content exists.
             let bytes = random_bytes(1000);
             let (late, _) = import_file(&bytes.clone().into(), &ImportOptions::default());

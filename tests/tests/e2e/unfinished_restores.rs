@@ -340,6 +340,7 @@ fn origin_brings_the_content_that_a_backup_lacks() {
                     failed.contains(&closed) && !status.contains(&closed),
                     "{failed}{status}"
                 );
+                assert!(failed.contains("waiting until the peers have"), "{failed}");
                 assert!(warns(new));
             }
             run(new, 0, &format!("restore {origin} {copy}"));
@@ -348,5 +349,35 @@ fn origin_brings_the_content_that_a_backup_lacks() {
                 assert_eq!(run(new, 0, read), store);
             }
         }
+    });
+}
+
+#[test]
+fn pin_without_room_for_an_origin_names_a_way() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let (copy, cid) = (dir.path().display(), crate::add(peer, "", b"text").await);
+        let text = "x".repeat(12_270);
+        run(peer, 0, &format!("pin set --metadata k={text} {cid}"));
+        run(peer, 0, &format!("backup --content {copy}"));
+        fs::remove_file(dir.path().join("content-000001.car")).unwrap();
+        let origin = format!("--origin http://127.0.0.1:{}", peer.gateway_port());
+        let heir = Cluster::start(Setup::with_peers(1)).await;
+        let new = &heir.peers[0];
+        let failed = run(new, 2, &format!("restore {origin} {copy}"));
+        assert!(
+            failed.contains("no room for the origins") && failed.contains("import FILE"),
+            "{failed}"
+        );
+        let path = format!("/ipfs/{cid}?format=car");
+        let car = http::send(peer.gateway_port(), "GET", &path, "", b"").await;
+        let file = new.dir.join("content.car");
+        fs::write(&file, car.unwrap().body).unwrap();
+        run(new, 0, &format!("import {}", file.display()));
+        run(new, 0, &format!("restore {copy}"));
+        let pin = crate::get(new, &format!("/allocations/{cid}")).await;
+        assert_eq!(pin["metadata"]["k"], text);
+        assert_eq!(run(new, 0, &format!("cat {cid}")), "text");
     });
 }

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use crate::{
     cmd::{CommandContext, status::progress_bar},
     exit::CommandError,
-    output::table::printable,
+    output::{table::printable, units::counted},
 };
 
 /// Maximum length of the CIDs in a request. By default, a peer accepts headers of 4 KiB, including the
@@ -33,6 +33,8 @@ const CONCURRENT_QUERIES: usize = 16;
 pub(super) const CONCURRENT_HASH_QUERIES: usize = 6;
 /// Minimum time between two checks of all open pins.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time after which a wait without a progress bar tells that it lasts.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// Maximum number of pins in [`Copies::not_found`].
 const LISTED_PINS_MAX: usize = 10_000;
 /// Problems that can keep a pin from getting its copies without an error of that pin.
@@ -129,7 +131,7 @@ impl CommandContext {
         let mut unhashed = HashSet::from_iter(all.iter().filter(|_| for_verdict).map(|cid| &**cid));
 
         let (mut retried, mut named) = (for_verdict.then(HashSet::new), BTreeSet::new());
-        let mut has_named_error = false;
+        let (mut has_named_error, mut silent_since) = (false, bar.is_hidden().then(Instant::now));
         loop {
             let started_at = Instant::now();
             let is_whole = open.len() == all.len();
@@ -154,6 +156,13 @@ impl CommandContext {
                     *copies.pins_by_copies.entry(count).or_default() += pins;
                 }
                 return Ok(copies);
+            }
+            if silent_since
+                .take_if(|at| at.elapsed() >= SILENCE_MAX)
+                .is_some()
+            {
+                let pins = counted(copies.fetching, "pin");
+                eprintln!("waiting until the peers have the content of {pins}");
             }
             self.name_obstacles(&bar, &mut named).await;
             if let Some((cid, error)) = round.error.filter(|_| !has_named_error) {
@@ -265,7 +274,7 @@ impl Copies {
             CopiesState::Unknown => self.unchecked += 1,
             CopiesState::NotPinned => {
                 self.removed += 1;
-                pin.error = "the pin was removed during the import".to_owned();
+                pin.error = "the pin was removed during this command".to_owned();
                 self.add_missing(pin);
             }
             _ => self.add_missing(pin),

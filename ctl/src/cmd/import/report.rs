@@ -127,7 +127,7 @@ impl ImportReport {
         if copies.missing > copies.removed {
             steps.push(
                 "keep the source, and find the cause with `ipfs-cluster-ctl pin explain CID`; \
-                 --origin names a node or gateway that has the content",
+                 --origin names a gateway or an IPFS node that has the content, not a cluster peer",
             );
         }
         steps

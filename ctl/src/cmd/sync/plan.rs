@@ -183,9 +183,13 @@ impl SyncPlan {
     }
 
     /// Returns the pin with the options of a line, or `None` if the pin has them.
-    fn changed(&self, pin: &Pin, line: BulkLine) -> Option<Pin> {
+    fn changed(&self, pin: &Pin, mut line: BulkLine) -> Option<Pin> {
         let mut metadata = pin.metadata.clone().unwrap_or_default();
         metadata.extend(self.placement.clone());
+        // New origins come before those of the pin, like the origins of a request.
+        let own = pin.origins.as_deref().unwrap_or_default();
+        let listed = line.origins.replace(own.to_vec());
+        let listed = listed.filter(|all| !all.iter().all(|origin| own.contains(origin)));
         let options = PinOptions {
             replication_factor_min: pin.replication_factor_min,
             replication_factor_max: pin.replication_factor_max,
@@ -194,7 +198,7 @@ impl SyncPlan {
             shard_size: pin.shard_size,
             expire_at: pin.expire_at.timestamp(),
             metadata,
-            origins: pin.origins.clone().unwrap_or_default(),
+            origins: listed.unwrap_or_default(),
             ..PinOptions::default()
         };
         let of_line = (
@@ -209,7 +213,7 @@ impl SyncPlan {
             && wanted.replication_factor_max == pin.replication_factor_max
             && wanted.expire_at.whole_seconds() == pin.expire_at.whole_seconds()
             && wanted.metadata == pin.metadata
-            && (wanted.origins.iter().flatten()).all(|origin| options.origins.contains(origin));
+            && wanted.origins.as_deref().unwrap_or_default() == own;
         (!is_same).then_some(wanted)
     }
 

@@ -376,6 +376,8 @@ fn to_change(
         });
     }
     let line = line.into_pin(cid, &defaults.options);
+    let origins = line.pin.origins.as_deref().unwrap_or_default();
+    let has_origins = (defaults.options.origins.iter()).all(|origin| origins.contains(origin));
     let has_rules = line
         .pin
         .metadata
@@ -392,6 +394,13 @@ fn to_change(
         PinChange::Pin(spec) if defaults.raise => PinChange::Raise(spec),
         change => change,
     };
+    if !has_origins {
+        let reason = Reason::new(
+            "pin options too large: the name and the metadata leave no room for the origins",
+            "download the content as a CAR file, store it with `ipfs-cluster-ctl import FILE`, and repeat the command without --origin",
+        );
+        return Err(ApiError::new(StatusCode::BAD_REQUEST, reason));
+    }
     Ok(BulkChange {
         change,
         existing,
