@@ -359,7 +359,7 @@ fn pin_without_room_for_an_origin_names_a_way() {
         let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
         let (copy, cid) = (dir.path().display(), crate::add(peer, "", b"text").await);
         let text = "x".repeat(12_270);
-        run(peer, 0, &format!("pin set --metadata k={text} {cid}"));
+        run(peer, 0, &format!("pin add --metadata k={text} {cid}"));
         run(peer, 0, &format!("backup --content {copy}"));
         fs::remove_file(dir.path().join("content-000001.car")).unwrap();
         let origin = format!("--origin http://127.0.0.1:{}", peer.gateway_port());
