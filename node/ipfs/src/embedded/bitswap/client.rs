@@ -343,8 +343,18 @@ impl Client {
 
     /// Returns when the sender of a wanted block last sent another one.
     pub(super) fn last_block_of_sender(&self, cid: &Cid) -> Option<Instant> {
-        let sender = self.wants.get(cid)?.sender.as_ref()?;
-        self.peers.get(sender)?.last_block
+        self.last_block_of(self.wants.get(cid)?.sender.as_ref()?)
+    }
+
+    /// Returns when a connected peer last sent a wanted block.
+    pub(super) fn last_block_of(&self, peer: &PeerId) -> Option<Instant> {
+        self.peers.get(peer)?.last_block
+    }
+
+    /// Returns whether a peer was asked if it has a wanted block, and has not denied it.
+    pub(super) fn is_asked(&self, cid: &Cid, peer: &PeerId) -> bool {
+        let want = self.wants.get(cid);
+        want.is_some_and(|want| want.requested.get(peer) == Some(&PeerWant::Have))
     }
 
     /// Returns whether all asked peers replied that they lack a wanted block.

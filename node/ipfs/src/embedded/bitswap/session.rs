@@ -516,6 +516,15 @@ impl Session {
             && (elapsed < OFFER_TIMEOUT || self.is_sender_busy(cid, OFFER_TIMEOUT))
     }
 
+    /// Returns whether a peer that has been connected for this time may still offer a wanted block. On a
+    /// slow link, its answer waits behind the blocks that it sends.
+    pub(in super::super) fn may_offer(&self, cid: &Cid, peer: &PeerId, elapsed: Duration) -> bool {
+        let client = &self.bitswap.state.lock().client;
+        let is_recent = |at: Instant| at.elapsed() < OFFER_TIMEOUT;
+        client.is_asked(cid, peer)
+            && (elapsed < QUESTION_TIMEOUT || client.last_block_of(peer).is_some_and(is_recent))
+    }
+
     /// Returns whether a search has ended, and none of its providers sends a wanted block.
     pub(in super::super) fn has_searched_in_vain(&self, cid: &Cid) -> bool {
         let time = match self.has_sender(cid) {

@@ -122,6 +122,23 @@ fn disconnect(a: &Node, b: &Node) {
 }
 
 #[tokio::test]
+async fn silent_peer_may_offer_a_block_only_just_after_its_connection() {
+    let (network, nodes) = nodes(2).await;
+    let (node, silent, cid) = (&nodes[0], &nodes[1].peer, block(vec![1]).cid);
+    network.nodes.lock().remove(silent);
+    connect(node, &nodes[1]);
+    let session = node.bitswap.session();
+    let is_expected = || {
+        assert!(session.may_offer(&cid, silent, Duration::ZERO));
+        assert!(!session.may_offer(&cid, silent, Duration::from_secs(1)));
+        false
+    };
+    let offered = session.fetch_if_offered(&cid, is_expected).await;
+    assert_eq!(offered, Ok(false));
+    assert!(!session.may_offer(&cid, silent, Duration::ZERO));
+}
+
+#[tokio::test]
 async fn blocks_fetched_with_two_sources_are_stored() {
     let (_network, nodes) = nodes(3).await;
     let all = blocks(64, 20_000);

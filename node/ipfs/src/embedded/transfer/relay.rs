@@ -14,7 +14,8 @@ use futures::{
     future::{Either, join_all, select},
     stream::FuturesUnordered,
 };
-use ipfs_cluster_protocol::id::Cid;
+use ipfs_cluster_protocol::id::{Cid, PeerId};
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, mpsc, oneshot},
     time::{Instant, timeout},
@@ -27,8 +28,9 @@ use crate::{IpfsError, origins_by_peer};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time without a block after which the fetch of this node does not count as running.
 const PROGRESS_TIME: Duration = Duration::from_secs(2);
-/// Time for which a block without a sender waits for that fetch, which may use HTTP providers.
-const OWN_FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which a block without a sender waits for the answer of a busy origin, or for that fetch,
+/// which may use HTTP providers.
+const SENDER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which further requests for a pin use the same sources.
 const RELAY_TIME: Duration = Duration::from_secs(2);
 
@@ -41,6 +43,8 @@ pub(super) struct Relay {
     created_at: Instant,
     /// Set when all origins are connected or given up.
     dialed: OnceLock<()>,
+    /// Connected origins, and the times of their connection.
+    origins: Mutex<Vec<(PeerId, Instant)>>,
 }
 
 impl Relay {
@@ -52,6 +56,7 @@ impl Relay {
             pin,
             created_at: Instant::now(),
             dialed: OnceLock::new(),
+            origins: Mutex::default(),
         }
     }
 
@@ -76,17 +81,15 @@ impl Relay {
             }
             pending().await
         };
-        let is_expected = || {
-            let progress = self.parts.last_progress(&self.pin.root);
+        let is_expected = |cid: &Cid| {
             self.dialed.get().is_none()
-                || progress.is_some_and(|at| at.elapsed() < PROGRESS_TIME)
-                    && started_at.elapsed() < OWN_FETCH_TIMEOUT
+                || started_at.elapsed() < SENDER_TIMEOUT && self.may_get_sender(cid)
         };
         let fetch = async |cid: Cid| {
             let fetched = match self.supply.get(&cid).await {
                 Ok(None) => {
                     needs_origins.notify_one();
-                    let offered = self.session.fetch_if_offered(&cid, is_expected);
+                    let offered = self.session.fetch_if_offered(&cid, || is_expected(&cid));
                     either(offered, self.supply.relay_from_gateways(&cid)).await
                 }
                 copied => copied.map(drop),
@@ -107,11 +110,21 @@ impl Relay {
         }
     }
 
+    /// Returns whether the fetch of this node runs, or an origin may still offer the block.
+    fn may_get_sender(&self, cid: &Cid) -> bool {
+        let progress = self.parts.last_progress(&self.pin.root);
+        let may_offer =
+            |(origin, at): &(_, Instant)| self.session.may_offer(cid, origin, at.elapsed());
+        progress.is_some_and(|at| at.elapsed() < PROGRESS_TIME)
+            || self.origins.lock().iter().any(may_offer)
+    }
+
     async fn connect_origins(&self) {
         let origins = origins_by_peer(&self.pin.origins);
         let connections = origins.iter().map(async |addresses| {
             if let Some(origin) = self.parts.network.connect_origin(addresses).await {
                 self.parts.bitswap.prefer(&origin);
+                self.origins.lock().push((origin, Instant::now()));
             }
         });
         join_all(connections).await;

@@ -9,9 +9,13 @@ use ipfs_cluster_protocol::{
     pin::PinMode,
 };
 use ipfs_cluster_runtime::env::real;
-use ipfs_cluster_tests::{import_file, random_bytes, stubs::peer};
+use ipfs_cluster_tests::{
+    import_file, random_bytes,
+    relay::{LinkCondition, NetworkConditions, Relay as Uplink},
+    stubs::peer,
+};
 use tempfile::TempDir;
-use tokio::io::AsyncReadExt;
+use tokio::{io::AsyncReadExt, sync::watch};
 use tokio_util::compat::TokioAsyncReadCompatExt;
 
 use super::{
@@ -142,14 +146,24 @@ async fn each_node_of_a_chain_sends_once_although_the_first_has_not_started() {
     let (origin, [first, second, third]) = (Member::start().await, members().await);
     let (root, blocks) = file(BYTES as usize);
     origin.node.block_put(blocks).await.unwrap();
+    // The answers of the origin wait for seconds behind its blocks.
+    let network = watch::Sender::new(NetworkConditions::default());
+    network.send_modify(|network| network.set(0, LinkCondition::Throttle(BYTES / 8)));
+    let uplink = Uplink::start(0, &network).await.unwrap();
+    let port = origin.node.addresses()[0]
+        .split('/')
+        .nth(4)
+        .unwrap()
+        .parse();
+    uplink.set_target(port.unwrap());
+    let address = format!("/ip4/127.0.0.1/tcp/{}/p2p/{}", uplink.port(), origin.id());
     for (follower, before) in [(&second, &first), (&third, &second)] {
         let mut sources = follower.cluster.0.lock();
-        (sources.fetchers, sources.origins) = (vec![before.id()], origin.node.addresses());
+        (sources.fetchers, sources.origins) = (vec![before.id()], vec![address.clone()]);
     }
     tokio::join!(second.pin(root), third.pin(root));
     for sender in [&origin, &first, &second] {
         let sent = sender.node.traffic().sent;
-        // A slow relay gives up some blocks, which the origin then sends in its place.
         assert!(sent.abs_diff(BYTES) < BYTES / 10, "{sent}");
     }
     let request = NodePinRequest::new(root, PinMode::Recursive, "");
