@@ -376,8 +376,6 @@ fn to_change(
         });
     }
     let line = line.into_pin(cid, &defaults.options);
-    let origins = line.pin.origins.as_deref().unwrap_or_default();
-    let has_origins = (defaults.options.origins.iter()).all(|origin| origins.contains(origin));
     let has_rules = line
         .pin
         .metadata
@@ -394,21 +392,11 @@ fn to_change(
         PinChange::Pin(spec) if defaults.raise => PinChange::Raise(spec),
         change => change,
     };
-    if !has_origins {
-        let reason = Reason::new(
-            "pin options too large: the name and the metadata leave no room for the origins",
-            "download the content as a CAR file, store it with `ipfs-cluster-ctl import FILE`, and repeat the command without --origin",
-        );
-        return Err(ApiError::new(StatusCode::BAD_REQUEST, reason));
-    }
     Ok(BulkChange {
         change,
         existing,
         list,
         name: None,
-        origins: match defaults.restore {
-            true => defaults.options.origins.clone(),
-            false => Vec::new(),
-        },
+        origins: defaults.options.origins.clone(),
     })
 }

@@ -1,6 +1,7 @@
 //! Compares changes with the pins that exist, to find those that need no write.
 
 use ipfs_cluster_protocol::{
+    api::hint::Reason,
     id::Cid,
     list::ListId,
     pin::PinSpec,
@@ -11,8 +12,38 @@ use ipfs_cluster_protocol::{
     time::Timestamp,
 };
 
-use super::PinChange;
-use crate::cluster::leader::decision::raised_by_import;
+use super::{BulkChange, ChangeEffect, LineResults, PinChange};
+use crate::cluster::{ClusterError, leader::decision::raised_by_import};
+
+impl BulkChange {
+    /// Fails if the pin would lack an origin of the request after this change.
+    pub(super) fn check_origins(
+        &self,
+        pin: &KnownPin,
+        if_absent: bool,
+    ) -> Result<(), ClusterError> {
+        let wanted = match &self.change {
+            PinChange::Unpin(_) => return Ok(()),
+            PinChange::Pin(spec) | PinChange::Raise(spec) => &**spec,
+            PinChange::Restore(pin) => &pin.spec,
+            PinChange::RestoreClaims(saved) => &saved.pin.spec,
+        };
+        let has_all = |spec: &PinSpec| self.origins.iter().all(|o| spec.origins.contains(o));
+        let fits = match (self.change.minimum(if_absent), pin) {
+            (Some(_), KnownPin::Exists { spec, .. }) if !has_all(spec) => {
+                has_all(&raised_by_import(spec, wanted))
+            }
+            _ => has_all(wanted),
+        };
+        if fits {
+            return Ok(());
+        }
+        Err(ClusterError::Invalid(Reason::new(
+            "pin options too large: the name and the metadata leave no room for the origins",
+            "download the content as a CAR file, store it with `ipfs-cluster-ctl import FILE`, and repeat the command without --origin",
+        )))
+    }
+}
 
 impl PinChange {
     /// Returns the CID that the change concerns.
@@ -24,6 +55,10 @@ impl PinChange {
             Self::Restore(pin) => pin.spec.cid,
             Self::RestoreClaims(saved) => saved.pin.spec.cid,
         }
+    }
+
+    pub(super) fn restored_cid(&self) -> Option<Cid> {
+        matches!(self, Self::Restore(_) | Self::RestoreClaims(_)).then(|| self.cid())
     }
 
     /// Returns the options to which the change raises the operator's pin, instead of replacing it.
@@ -178,6 +213,17 @@ pub(super) enum KnownPin {
         /// `None` if a previous change of the same request created the pin.
         origin: Option<PinOrigin>,
     },
+}
+
+impl KnownPin {
+    /// Returns the pin after unpins of its names.
+    pub(super) fn after_unpins(results: &LineResults) -> Self {
+        let mut effects = results.iter().flat_map(|(_, result)| result);
+        match effects.any(|effect| *effect == ChangeEffect::Applied) {
+            true => Self::Absent,
+            false => Self::Unknown,
+        }
+    }
 }
 
 /// Properties that only a restore sets.

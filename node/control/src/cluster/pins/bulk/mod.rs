@@ -73,7 +73,8 @@ pub struct BulkChange {
     pub list: Option<ListId>,
     /// Name to which an unpin is limited. An empty one is unknown, and stands for the only name of the pin.
     pub name: Option<String>,
-    /// Origins that a restored pin gets, even if it exists or has other owners than the operator.
+    /// Origins of the request. The change fails if they do not fit. A restored pin gets them even if it
+    /// exists or has other owners than the operator.
     pub origins: Vec<String>,
 }
 
@@ -357,13 +358,7 @@ impl BulkRun {
                 if !name.is_empty() {
                     let names = adjacent_names((position, name), &mut changes);
                     let unpinned = Box::pin(self.unpin_names(cid, names, &mut planned)).await;
-                    pin = match unpinned
-                        .iter()
-                        .any(|(_, r)| matches!(r, Ok(ChangeEffect::Applied)))
-                    {
-                        true => KnownPin::Absent,
-                        false => KnownPin::Unknown,
-                    };
+                    pin = KnownPin::after_unpins(&unpinned);
                     results.extend(unpinned);
                     continue;
                 }
@@ -372,14 +367,12 @@ impl BulkRun {
                     continue;
                 }
             }
-            let BulkChange {
-                mut change,
-                existing,
-                list,
-                origins,
-                ..
-            } = line;
-            if let Some(list) = list {
+            if let Err(error) = line.check_origins(&pin, self.options.if_absent) {
+                results.push((position, Err(error)));
+                continue;
+            }
+            let (mut change, existing) = (line.change, line.existing);
+            if let Some(list) = line.list {
                 results.push((position, Box::pin(self.sync(change, list)).await));
                 continue;
             }
@@ -389,14 +382,16 @@ impl BulkRun {
                 true => change.result(),
                 false => KnownPin::Unknown,
             };
-            let (cid, is_skipped) = (change.cid(), self.skips(&change, &pin));
+            let is_skipped = self.skips(&change, &pin);
+            let restored = change.restored_cid().filter(|_| !line.origins.is_empty());
             let mut result = match change {
                 change if is_skipped => self.add_names(change, &pin).await,
                 PinChange::RestoreClaims(saved) => Box::pin(self.restore(*saved, &pin)).await,
                 change => self.apply(change, intent, &pin).await,
             };
-            if result.is_ok() && !origins.is_empty() {
-                result = Box::pin(self.add_origins(cid, origins)).await.and(result);
+            if let (Some(cid), Ok(_)) = (restored, &result) {
+                let added = Box::pin(self.add_origins(cid, line.origins)).await;
+                result = added.and(result);
             }
             if let (Some(replaced), Ok(_)) = (replaced, &result) {
                 self.details.lock().replaced.insert(position, replaced);
