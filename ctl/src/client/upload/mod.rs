@@ -237,11 +237,7 @@ impl UploadJob {
     }
 
     fn bytes(&self) -> u64 {
-        self.entries
-            .iter()
-            .filter_map(|exact| exact.source.as_ref())
-            .map(Source::size)
-            .sum()
+        self.entries.iter().map(ExactEntry::size).sum()
     }
 
     fn is_folder(&self) -> bool {

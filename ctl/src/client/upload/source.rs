@@ -128,6 +128,13 @@ impl ExactEntry {
         }
     }
 
+    /// Returns the size of a file that can be read twice, or else 0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn size(&self) -> u64 {
+        self.source.as_ref().map_or(0, Source::size)
+    }
+
     /// Makes the read of a file fail if the file changes meanwhile.
     pub(super) fn fail_on_change(&mut self) {
         if let Some(Source::File(path, stamp)) = &self.source {
