@@ -110,7 +110,10 @@ fn fields(row: &TrashEntry) -> [String; 6] {
     let owner = &row.claim.owner;
     let owner = match (&*owner.kind, &owner.tenant) {
         ("tenant", Some(tenant)) => format!("tenant {tenant}"),
-        (kind, _) => format!("{kind} {}", owner.id),
+        (kind, _) => match owner.version {
+            Some(number) => format!("{kind} {}@{number}", owner.id),
+            None => format!("{kind} {}", owner.id),
+        },
     };
     let cause = match &*row.removed_by {
         "" => name_of(row.reason),

@@ -66,8 +66,12 @@ impl Comparison {
                 self.list(new, 1, &mut below).await?,
             ];
             if directories != [None, None] {
-                path.extend((!path.is_empty()).then_some('/'));
-                self.open.push((path.clone(), below));
+                let directory = format!("{path}{}", if path.is_empty() { "" } else { "/" });
+                // A file that has replaced a directory gets no slash.
+                if new.is_none() || directories[1].is_some() {
+                    path.clone_from(&directory);
+                }
+                self.open.push((directory, below));
             }
             let change = match (old, new, directories) {
                 (None, ..) => ChangeKind::Added,

@@ -44,7 +44,7 @@ impl Folders<'_> {
     async fn find(&self, name: &str) -> Result<Site, RequestError> {
         let key = self.key(name)?;
         let found = self.0.read_state(move |state| query::site(state, &key));
-        found.await?.ok_or_else(|| unknown(name))
+        found.await?.ok_or_else(|| self.unknown(name))
     }
 
     /// Describes the folders. The operator also sees those of the tenants.
@@ -119,7 +119,7 @@ impl Folders<'_> {
         let found = self.0.read_state(move |state| {
             query::site(state, &key)?.map_or(Ok(None), |folder| describe(&cluster, state, folder))
         });
-        found.await?.ok_or_else(|| unknown(name))
+        found.await?.ok_or_else(|| self.unknown(name))
     }
 
     /// Returns up to `limit` versions with numbers below `before`, the newest first.
@@ -189,9 +189,10 @@ impl Folders<'_> {
     ) -> Result<ItemStream<PathChange>, RequestError> {
         let to = self.version(name, to.unwrap_or("latest")).await?;
         let first = || {
-            RequestError::NotFound(
-                format!("folder {name} has no version before {}", to.number).into(),
-            )
+            RequestError::NotFound(Reason::new(
+                format!("folder {name} has no version before {}", to.number),
+                format!("list the versions: `ipfs-cluster-ctl folder history {name}`"),
+            ))
         };
         let from = match from {
             Some(from) => self.version(name, from).await?,
@@ -243,13 +244,16 @@ impl Folders<'_> {
             .change_owner(ClaimCommand::EndVersion(key, number))
             .await
     }
-}
 
-fn unknown(name: &str) -> RequestError {
-    RequestError::NotFound(Reason::new(
-        format!("folder {name} does not exist"),
-        "list the folders: `ipfs-cluster-ctl folder ls`",
-    ))
+    fn unknown(&self, name: &str) -> RequestError {
+        let hint = match self.0.tenant() {
+            Some(_) => "list the folders: `ipfs-cluster-ctl folder ls`",
+            None => {
+                "list the folders: `ipfs-cluster-ctl folder ls`; that of a tenant needs --tenant"
+            }
+        };
+        RequestError::NotFound(Reason::new(format!("folder {name} does not exist"), hint))
+    }
 }
 
 fn describe(

@@ -131,6 +131,7 @@ fn nightly_versions_cost_their_changes_and_bring_a_file_back() {
                 .ends_with("first\n")
         );
         bob.refused(peer, "ls photos@1", "does not exist");
+        operator.refused(peer, "ls photos@1", "--tenant");
         assert!(!bob.ctl(peer, "folder ls").contains("photos"));
 
         alice.ctl(peer, "folder set --keep 1 photos");
@@ -236,6 +237,27 @@ fn missing_files_are_named_and_end_no_version() {
             "folder save --replication 2 data other",
             "`ipfs-cluster-ctl overview`",
         );
+    });
+}
+
+#[test]
+fn replaced_directory_is_in_the_diff_and_in_the_trash() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        write(peer, "data/d/x", "1");
+        save(&user, peer, "");
+        user.refused(peer, "folder diff photos", "folder history photos");
+        fs::remove_dir_all(peer.dir.join("data/d")).unwrap();
+        write(peer, "data/d", "2");
+        save(&user, peer, "");
+        assert_eq!(user.ctl(peer, "folder diff photos"), "M d\n- d/x\n");
+        assert_eq!(user.ctl(peer, "folder diff photos 2 1"), "M d/\n+ d/x\n");
+
+        write(peer, "copy/DOWNLOAD-INCOMPLETE-1", "");
+        user.refused(peer, "get photos -o copy", "an unfinished download");
+        user.ctl(peer, "folder rm photos@1");
+        assert!(user.ctl(peer, "trash ls").contains("| folder photos@1 |"));
     });
 }
 
