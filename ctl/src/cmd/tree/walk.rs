@@ -7,7 +7,8 @@ use std::{
     collections::HashSet,
     ffi::OsString,
     io,
-    os::unix::ffi::OsStrExt,
+    mem::{replace, take},
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::{Path, PathBuf},
 };
 
@@ -21,9 +22,11 @@ const ROUNDS_MAX: usize = 3;
 pub(super) struct Child {
     pub(super) name: OsString,
     pub(super) inode: u64,
+    pub(super) is_directory: bool,
 }
 
 /// Path on the disk, and within the upload.
+#[derive(Clone)]
 struct Place {
     path: PathBuf,
     name: Vec<u8>,
@@ -61,6 +64,13 @@ fn is_within(name: &[u8], tops: &HashSet<Vec<u8>>) -> bool {
     ends.any(|end| tops.contains(&name[..end]))
 }
 
+fn has_left(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+    )
+}
+
 impl<'a> Walk<'a> {
     /// Adds an argument of the command, and all entries below.
     pub(super) fn start(
@@ -81,13 +91,13 @@ impl<'a> Walk<'a> {
     }
 
     fn add(&mut self, top: Place, mut ancestors: Vec<(u64, u64)>) -> io::Result<()> {
-        let mut open = vec![top];
+        let (mut open, is_arrival) = (vec![top], !ancestors.is_empty());
         while let Some(place) = open.pop() {
             let (Place { path, name }, argument) = (&place, ancestors.is_empty());
             let added = (self.options).add_entry(path, name, argument, &mut ancestors, self.tree);
-            match (added, &mut self.tree.problems) {
-                (Ok(None), _) => {}
-                (Ok(Some(children)), _) => {
+            match added {
+                Ok(None) => {}
+                Ok(Some(children)) => {
                     // The stack is reversed, so that entries are sorted by name and follow their directory.
                     open.extend(children.iter().rev().map(|child| place.join(child)));
                     self.listings.push(Listing {
@@ -96,9 +106,18 @@ impl<'a> Walk<'a> {
                         children,
                     });
                 }
-                (Err(error), Some(problems)) if !argument => problems.push((place.path, error)),
-                (Err(error), _) => return Err(error),
+                Err(error) if argument => return Err(error),
+                Err(error) if is_arrival && has_left(&error) => {}
+                Err(error) => self.report(place.path, error)?,
             }
+        }
+        Ok(())
+    }
+
+    fn report(&mut self, path: PathBuf, error: io::Error) -> io::Result<()> {
+        match &mut self.tree.problems {
+            Some(problems) => problems.push((path, error)),
+            None => return Err(error),
         }
         Ok(())
     }
@@ -114,31 +133,27 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Returns whether an entry has arrived.
+    /// Returns whether a further round may find more.
     fn add_round(&mut self, replaces: bool) -> io::Result<bool> {
-        let (mut names, mut arrivals) = (HashSet::new(), Vec::new());
-        for listing in &mut self.listings {
+        let (mut names, mut arrivals, mut has_moved) = (HashSet::new(), Vec::new(), false);
+        for mut listing in take(&mut self.listings) {
             if !names.is_empty() && is_within(&listing.place.name, &names) {
                 continue;
             }
-            // A directory that has moved arrives elsewhere.
-            let Ok(children) = self.options.children(&listing.place.path, &mut Vec::new()) else {
-                continue;
-            };
-            for child in &children {
-                let known = &listing.children;
-                match known.binary_search_by(|known| known.name.cmp(&child.name)) {
-                    Ok(at) if known[at] == *child || !replaces => continue,
-                    _ => {}
+            match self.list_again(&mut listing, replaces) {
+                Ok(places) => {
+                    names.extend(places.iter().map(|place| place.name.clone()));
+                    let with_ancestors = |place| (place, listing.ancestors.clone());
+                    arrivals.extend(places.into_iter().map(with_ancestors));
+                    self.listings.push(listing);
                 }
-                let place = listing.place.join(child);
-                names.insert(place.name.clone());
-                arrivals.push((place, listing.ancestors.clone()));
+                // The directory arrives elsewhere.
+                Err(error) if has_left(&error) => has_moved = true,
+                Err(error) => self.report(listing.place.path, error)?,
             }
-            listing.children = children;
         }
         if arrivals.is_empty() {
-            return Ok(false);
+            return Ok(has_moved);
         }
         self.forget(&names);
         for (place, ancestors) in arrivals {
@@ -148,6 +163,29 @@ impl<'a> Walk<'a> {
         self.tree.uploads[self.start..]
             .sort_by(|a, b| a.path.split(is_slash).cmp(b.path.split(is_slash)));
         Ok(true)
+    }
+
+    /// Updates a listing, and returns what has arrived.
+    fn list_again(&mut self, listing: &mut Listing, replaces: bool) -> io::Result<Vec<Place>> {
+        let (options, place, argument) =
+            (self.options, &listing.place, listing.ancestors.len() == 1);
+        // A symbolic link in its place could lead to private files.
+        let meta = options.metadata(&place.path, argument)?;
+        if !meta.is_dir() || listing.ancestors.last() != Some(&(meta.dev(), meta.ino())) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        let children = options.children(&place.path, &mut self.tree.omitted)?;
+        let known = replace(&mut listing.children, children);
+        let was_left_out = known.is_empty() && !argument && !options.empty_dirs;
+        if was_left_out && !listing.children.is_empty() {
+            return Ok(vec![place.clone()]);
+        }
+        let is_new = |child: &&Child| match known.binary_search_by(|it| it.name.cmp(&child.name)) {
+            Ok(at) => replaces && known[at] != **child,
+            Err(_) => true,
+        };
+        let arrivals = listing.children.iter().filter(is_new);
+        Ok(arrivals.map(|child| place.join(child)).collect())
     }
 
     /// Removes the entries with these paths, and all below them.
@@ -198,5 +236,24 @@ mod tests {
         options.add_path(&at("d"), &mut later).unwrap();
         assert_eq!(describe(&tree), describe(&later));
         assert_eq!(tree.bytes, (2..=8).sum::<u64>());
+    }
+
+    #[test]
+    fn second_listing_follows_no_link_and_adds_a_directory_that_was_empty() {
+        let temp = tempfile::tempdir().unwrap();
+        let at = |path: &str| temp.path().join(path);
+        for directory in ["d/empty", "d/link/sub", "private/sub"] {
+            fs::create_dir_all(at(directory)).unwrap();
+        }
+        fs::write(at("private/sub/key"), "secret").unwrap();
+        let (mut options, mut tree) = (recursive(), UploadTree::default());
+        options.empty_dirs = false;
+        let mut walk = Walk::start(&options, &at("d"), b"d".into(), &mut tree).unwrap();
+        fs::write(at("d/empty/x"), "x").unwrap();
+        fs::remove_dir_all(at("d/link")).unwrap();
+        std::os::unix::fs::symlink("../private", at("d/link")).unwrap();
+        assert!(walk.add_round(false).unwrap());
+        let entries = vec![("d", 0), ("d/empty", 0), ("d/empty/x", 1), ("d/link", 0)];
+        assert_eq!(describe(&tree), (entries, 1));
     }
 }
