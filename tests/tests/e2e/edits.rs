@@ -250,21 +250,26 @@ fn list_changes_a_pin_only_for_a_new_origin() {
 }
 
 #[test]
-fn existing_pin_without_room_refuses_a_new_origin() {
+fn existing_pin_without_space_for_an_origin_is_named_and_raised() {
     run_test(async {
         let cluster = Cluster::start(Setup::with_peers(1)).await;
         let peer = &cluster.peers[0];
         let (cid, text) = (add(peer, "", b"content").await, "x".repeat(12_050));
-        run(peer, 0, &format!("pin add --metadata k={text} {cid}"));
+        run(
+            peer,
+            0,
+            &format!("pin add --expire-in 1h --metadata k={text} {cid}"),
+        );
         let host = vec!["h".repeat(60); 4].join(".");
         let origins = [format!("/dns/{host}.test/tcp/443/https")];
         let line = serde_json::json!({"cid": cid, "origins": origins}).to_string();
         let import = format!("import --origin https://{host}.test {}", list(peer, &cid));
         let failed = run(peer, 2, &import);
-        assert!(failed.contains("no room for the origins"), "{failed}");
+        assert!(failed.contains("no space for the origins"), "{failed}");
+        assert!(run(peer, 0, "pin ls").contains("Exp: ∞"));
         run(peer, 0, &format!("pin sync --yes {}", list(peer, &cid)));
-        let failed = run(peer, 2, &format!("pin sync --yes {}", list(peer, &line)));
-        assert!(failed.contains("pin options too large"), "{failed}");
+        let synced = run(peer, 0, &format!("pin sync --yes {}", list(peer, &line)));
+        assert!(synced.contains("no space for all origins"), "{synced}");
         let pin = get(peer, &format!("/allocations/{cid}")).await;
         assert_eq!(pin["metadata"]["k"], text);
     });

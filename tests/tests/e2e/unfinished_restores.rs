@@ -367,7 +367,7 @@ fn pin_without_room_for_an_origin_names_a_way() {
         let new = &heir.peers[0];
         let failed = run(new, 2, &format!("restore {origin} {copy}"));
         assert!(
-            failed.contains("no room for the origins") && failed.contains("import FILE"),
+            failed.contains("no space for the origins") && failed.contains("import FILE"),
             "{failed}"
         );
         let path = format!("/ipfs/{cid}?format=car");

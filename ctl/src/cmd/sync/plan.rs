@@ -206,10 +206,12 @@ impl SyncPlan {
             line.replication_factor_max.unwrap_or(0),
         );
         let mut wanted = self.with_list(line.into_pin(pin.cid, &options).pin);
-        // The cluster then refuses the line, like that of a new pin whose origins do not fit.
-        let origins = wanted.origins.get_or_insert_default();
+        let origins = wanted.origins.as_deref().unwrap_or_default();
         if !options.origins.iter().all(|new| origins.contains(new)) {
-            *origins = options.origins;
+            eprintln!(
+                "warning: {} has no space for all origins of its line; name fewer, or shorten its metadata",
+                pin.cid
+            );
         }
         adapt_factors(&mut wanted, of_line);
         let is_same = wanted.name == pin.name

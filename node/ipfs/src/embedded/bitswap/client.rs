@@ -352,7 +352,7 @@ impl Client {
     }
 
     /// Returns whether a peer was asked if it has a wanted block, and has not denied it.
-    pub(super) fn is_asked(&self, cid: &Cid, peer: &PeerId) -> bool {
+    pub(super) fn has_open_query(&self, cid: &Cid, peer: &PeerId) -> bool {
         let want = self.wants.get(cid);
         want.is_some_and(|want| want.requested.get(peer) == Some(&PeerWant::Have))
     }

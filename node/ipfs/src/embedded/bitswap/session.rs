@@ -517,11 +517,11 @@ impl Session {
     }
 
     /// Returns whether a peer that has been connected for this time may still offer a wanted block. On a
-    /// slow link, its answer waits behind the blocks that it sends.
+    /// slow link, its reply waits behind the blocks that it sends.
     pub(in super::super) fn may_offer(&self, cid: &Cid, peer: &PeerId, elapsed: Duration) -> bool {
         let client = &self.bitswap.state.lock().client;
         let is_recent = |at: Instant| at.elapsed() < OFFER_TIMEOUT;
-        client.is_asked(cid, peer)
+        client.has_open_query(cid, peer)
             && (elapsed < QUESTION_TIMEOUT || client.last_block_of(peer).is_some_and(is_recent))
     }
 

@@ -28,7 +28,7 @@ use crate::{IpfsError, origins_by_peer};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time without a block after which the fetch of this node does not count as running.
 const PROGRESS_TIME: Duration = Duration::from_secs(2);
-/// Time for which a block without a sender waits for the answer of a busy origin, or for that fetch,
+/// Time for which a block without a sender waits for the reply of a busy origin, or for that fetch,
 /// which may use HTTP providers.
 const SENDER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which further requests for a pin use the same sources.

@@ -146,7 +146,7 @@ async fn each_node_of_a_chain_sends_once_although_the_first_has_not_started() {
     let (origin, [first, second, third]) = (Member::start().await, members().await);
     let (root, blocks) = file(BYTES as usize);
     origin.node.block_put(blocks).await.unwrap();
-    // The answers of the origin wait for seconds behind its blocks.
+    // The replies of the origin wait for seconds behind its blocks.
     let network = watch::Sender::new(NetworkConditions::default());
     network.send_modify(|network| network.set(0, LinkCondition::Throttle(BYTES / 8)));
     let uplink = Uplink::start(0, &network).await.unwrap();

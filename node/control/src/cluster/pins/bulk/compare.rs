@@ -16,11 +16,12 @@ use super::{BulkChange, ChangeEffect, LineResults, PinChange};
 use crate::cluster::{ClusterError, leader::decision::raised_by_import};
 
 impl BulkChange {
-    /// Fails if the pin would lack an origin of the request after this change.
+    /// Fails if the line, or the pin of the operator that it raises, cannot take all origins of the request.
     pub(super) fn check_origins(
         &self,
         pin: &KnownPin,
         if_absent: bool,
+        now: Timestamp,
     ) -> Result<(), ClusterError> {
         let wanted = match &self.change {
             PinChange::Unpin(_) => return Ok(()),
@@ -35,11 +36,11 @@ impl BulkChange {
             }
             _ => has_all(wanted),
         };
-        if fits {
+        if fits || self.change.is_expired(now) {
             return Ok(());
         }
         Err(ClusterError::Invalid(Reason::new(
-            "pin options too large: the name and the metadata leave no room for the origins",
+            "pin options too large: the name and the metadata leave no space for the origins; the other options apply",
             "download the content as a CAR file, store it with `ipfs-cluster-ctl import FILE`, and repeat the command without --origin",
         )))
     }

@@ -73,8 +73,7 @@ pub struct BulkChange {
     pub list: Option<ListId>,
     /// Name to which an unpin is limited. An empty one is unknown, and stands for the only name of the pin.
     pub name: Option<String>,
-    /// Origins of the request. The change fails if they do not fit. A restored pin gets them even if it
-    /// exists or has other owners than the operator.
+    /// Origins of the request. A restored pin gets those that fit even if it exists or has other owners than the operator.
     pub origins: Vec<String>,
 }
 
@@ -367,13 +366,13 @@ impl BulkRun {
                     continue;
                 }
             }
-            if let Err(error) = line.check_origins(&pin, self.options.if_absent) {
-                results.push((position, Err(error)));
-                continue;
-            }
+            // The change still applies, because it can add copies or extend the lifetime.
+            let fits = line.check_origins(&pin, self.options.if_absent, self.now);
+            let with_origins = |effect| fits.map(|()| effect);
             let (mut change, existing) = (line.change, line.existing);
             if let Some(list) = line.list {
-                results.push((position, Box::pin(self.sync(change, list)).await));
+                let result = Box::pin(self.sync(change, list)).await;
+                results.push((position, result.and_then(with_origins)));
                 continue;
             }
             let (intent, replaced) = self.compare(&mut change, existing, &pin);
@@ -401,7 +400,7 @@ impl BulkRun {
                 Ok(ChangeEffect::Unchanged | ChangeEffect::Raised) if is_skipped => {}
                 _ => pin = KnownPin::Unknown,
             }
-            results.push((position, result));
+            results.push((position, result.and_then(with_origins)));
         }
         // The pin does not stay for the earlier names either.
         if pin == KnownPin::Absent {
