@@ -253,6 +253,7 @@ impl<'a, 'e> Import<'a, 'e> {
                 }
             },
         };
+        self.is_incomplete |= exact.source.as_ref().is_some_and(Source::is_replaced);
         if let Some((found, key)) = self.found.as_mut().zip(key) {
             found.insert(key, &root);
         }
@@ -432,6 +433,28 @@ mod tests {
         let nameless = vec![UploadEntry::bytes("", "hello cluster\n")];
         let lines = hash(&params, nameless).await;
         assert_eq!(lines, [(hello.clone(), hello)]);
+    }
+
+    #[tokio::test]
+    async fn replaced_file_makes_each_pass_incomplete() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, params) = (dir.path().join("log"), AddParams::default());
+        for is_rotated in [false, true] {
+            std::fs::write(&path, "old").unwrap();
+            let meta = std::fs::metadata(&path).unwrap();
+            let mut entries = [ExactEntry::file("log", path.clone(), &meta)];
+            if is_rotated {
+                std::fs::rename(&path, dir.path().join("log.1")).unwrap();
+            }
+            std::fs::write(&path, "newer").unwrap();
+            for _ in 0..2 {
+                let mut ignore = |_| Ok(());
+                let events = Events::new(&mut ignore);
+                let mut pass = Import::new(&params, &events).unwrap();
+                pass.run(&mut entries, None).await.unwrap();
+                assert_eq!(pass.is_incomplete, is_rotated);
+            }
+        }
     }
 
     #[tokio::test]

@@ -174,7 +174,7 @@ impl<'a> Events<'a> {
     }
 
     fn problem(&self, exact: &ExactEntry, problem: FileProblem) -> Result<(), Error> {
-        let Some(Source::File(path, _)) = &exact.source else {
+        let Some(Source::File(path, ..)) = &exact.source else {
             return Ok(());
         };
         let is_new = self
@@ -290,7 +290,7 @@ impl UploadJob {
             hash.update(name);
         } else if let Some(exact) = self.entries.iter().find(|exact| exact.source.is_some()) {
             hash.update(top_name(exact));
-            if let Some(Source::File(file, _)) = &exact.source {
+            if let Some(Source::File(file, ..)) = &exact.source {
                 let (file, depth) = (
                     path::absolute(file).unwrap_or_default(),
                     exact.path.split(|byte| *byte == b'/').count(),

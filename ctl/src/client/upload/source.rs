@@ -45,7 +45,8 @@ impl Stamp {
 
 #[derive(Debug, Clone)]
 pub(crate) enum Source {
-    File(PathBuf, Stamp),
+    /// Path, latest stamp, and the inode at the time of the listing.
+    File(PathBuf, Stamp, u64),
     /// Content, with a number that changes with it.
     Memory(Bytes, u64),
 }
@@ -53,14 +54,14 @@ pub(crate) enum Source {
 impl Source {
     pub(super) fn size(&self) -> u64 {
         match self {
-            Self::File(_, stamp) => stamp.size,
+            Self::File(_, stamp, _) => stamp.size,
             Self::Memory(bytes, _) => bytes.len() as u64,
         }
     }
 
     pub(super) fn stamp(&self) -> Vec<u8> {
         match self {
-            Self::File(_, Stamp { size, inode, times }) => {
+            Self::File(_, Stamp { size, inode, times }, _) => {
                 [(*size).into(), (*inode).into(), times[0], times[1]]
                     .map(i128::to_le_bytes)
                     .concat()
@@ -71,7 +72,7 @@ impl Source {
 
     pub(super) fn open(&self, offset: u64) -> io::Result<Box<dyn Read + Send>> {
         Ok(match self {
-            Self::File(path, _) => {
+            Self::File(path, ..) => {
                 let mut file = fs::File::open(path)?;
                 if offset > 0 {
                     file.seek(SeekFrom::Start(offset))?;
@@ -90,6 +91,7 @@ impl Source {
                 times: [_, changed],
                 ..
             },
+            _,
         ) = self
         else {
             return true;
@@ -104,9 +106,14 @@ impl Source {
             .is_ok_and(|now| now.as_nanos().cast_signed() > changed + tick)
     }
 
+    /// Returns whether another file has taken the place of the listed one, which may have moved.
+    pub(super) fn is_replaced(&self) -> bool {
+        matches!(self, Self::File(_, stamp, listed) if stamp.inode != *listed)
+    }
+
     /// Takes the present stamp of a file. Returns whether it differs.
     pub(super) fn refresh(&mut self) -> bool {
-        let Self::File(path, stamp) = self else {
+        let Self::File(path, stamp, _) = self else {
             return false;
         };
         !fs::metadata(path).is_ok_and(|now| replace(stamp, Stamp::of(&now)) == *stamp)
@@ -119,7 +126,7 @@ impl ExactEntry {
     pub fn file(name: &str, path: PathBuf, meta: &fs::Metadata) -> Self {
         let content = EntryContent::File(Box::pin(LazyFile::new(path.clone(), meta.len())));
         Self {
-            source: Some(Source::File(path, Stamp::of(meta))),
+            source: Some(Source::File(path, Stamp::of(meta), meta.ino())),
             ..UploadEntry {
                 content,
                 ..UploadEntry::bytes(name, "")
@@ -137,7 +144,7 @@ impl ExactEntry {
 
     /// Makes the read of a file fail if the file changes meanwhile.
     pub(super) fn fail_on_change(&mut self) {
-        if let Some(Source::File(path, stamp)) = &self.source {
+        if let Some(Source::File(path, stamp, _)) = &self.source {
             let mut file = LazyFile::new(path.clone(), stamp.size);
             file.must_stay = true;
             self.entry.content = EntryContent::File(Box::pin(file));
