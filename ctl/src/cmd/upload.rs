@@ -22,6 +22,8 @@ pub(super) struct UploadDisplay {
     pub(super) bar: ProgressBar,
     /// Number of the files that have changed, vanished or were unreadable.
     pub(super) problems: u64,
+    /// Whether a listed file may have moved to a path that the upload lacks.
+    pub(super) has_replaced: bool,
     retried_at: Option<Instant>,
 }
 
@@ -32,6 +34,7 @@ impl UploadDisplay {
         Self {
             bar,
             problems: 0,
+            has_replaced: false,
             retried_at: None,
         }
     }
@@ -43,6 +46,7 @@ impl UploadDisplay {
 
     pub(super) fn problem(&mut self, path: &Path, problem: &FileProblem) {
         self.problems += 1;
+        self.has_replaced |= *problem == FileProblem::Replaced;
         self.warn(&format!("{} {problem}", path.display()));
     }
 

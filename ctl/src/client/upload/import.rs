@@ -24,6 +24,7 @@ use tokio::{io::AsyncReadExt, sync::mpsc, task::yield_now};
 
 use super::{
     Events, FileCache, FileProblem, OnEvent, SMALL_BYTES, Source, UploadEvent, cache::Keys,
+    source::unreadable,
 };
 use crate::client::{EntryContent, Error, ExactEntry};
 
@@ -231,33 +232,33 @@ impl<'a, 'e> Import<'a, 'e> {
             .as_ref()
             .filter(|source| self.found.is_some() && source.is_settled());
         let mut key = source.map(|source| self.keys.of_file(exact, source));
-        let root = match key.and_then(|key| self.known?.get(&key)) {
+        let (root, change) = match key.and_then(|key| self.known?.get(&key)) {
             Some(root) => {
                 self.skipped_bytes += source.map_or(0, Source::size);
-                root
+                (root, None)
             }
             None => match self.read_stable(exact, attributes).await {
-                Ok((root, Some(problem))) => {
-                    self.is_incomplete |= problem == FileProblem::Changing;
-                    self.events.problem(exact, problem)?;
-                    key = None;
-                    root
-                }
-                Ok((root, None)) => root,
+                Ok(read) => read,
                 Err(error) if self.found.is_none() => {
-                    return Err(failed(format_args!("{}: {error}", exact.entry.name)));
+                    return Err(unreadable(&exact.entry.name, &error));
                 }
-                Err(error) => {
-                    self.is_incomplete = true;
-                    return self.events.problem(exact, error.into()).map(|()| None);
-                }
+                Err(error) => return self.note(exact, error.into()).map(|()| None),
             },
         };
-        self.is_incomplete |= exact.source.as_ref().is_some_and(Source::is_replaced);
+        if let Some(problem) = exact.source.as_ref().and_then(|it| it.problem(change)) {
+            self.note(exact, problem)?;
+            key = None;
+        }
         if let Some((found, key)) = self.found.as_mut().zip(key) {
             found.insert(key, &root);
         }
         Ok(Some(root))
+    }
+
+    fn note(&mut self, exact: &ExactEntry, problem: FileProblem) -> Result<(), Error> {
+        self.is_incomplete |= problem.makes_incomplete();
+        let source = exact.source.as_ref();
+        source.map_or(Ok(()), |source| self.events.problem(source, problem))
     }
 
     /// Reads a file, and once more if it has changed.

@@ -4,6 +4,7 @@ mod cache;
 mod import;
 mod source;
 mod steps;
+mod whole;
 
 use std::{
     collections::BTreeSet,
@@ -18,7 +19,7 @@ use std::{
 };
 
 use futures::{
-    FutureExt, TryStreamExt,
+    FutureExt,
     future::{BoxFuture, try_join},
 };
 use ipfs_cluster_protocol::{
@@ -36,7 +37,7 @@ use sha2::{Digest, Sha256};
 use tokio::{sync::mpsc, time::sleep};
 
 pub(super) use self::source::Source;
-pub use self::{cache::FileCache, import::hash};
+pub use self::{cache::FileCache, import::hash, source::has_left};
 use self::{
     import::Import,
     steps::{Steps, retrying},
@@ -102,7 +103,7 @@ pub enum UploadEvent {
 #[non_exhaustive]
 pub enum FileProblem {
     /// The upload has the new content.
-    #[error("changed during the upload, and was read again")]
+    #[error("changed during the upload, which has the new content")]
     Changed,
     /// The upload has the bytes as they were read.
     #[error("keeps changing, and may be stored half changed")]
@@ -113,13 +114,23 @@ pub enum FileProblem {
     /// The file could not be read, for this reason.
     #[error("is unreadable, and left out: {0}")]
     Unreadable(String),
+    /// Another file has taken the place of the listed one, which may have moved to a path that the upload lacks.
+    #[error("was replaced during the upload, which may lack the earlier file")]
+    Replaced,
+}
+
+impl FileProblem {
+    /// Returns whether the upload may lack the file, or a part of it.
+    fn makes_incomplete(&self) -> bool {
+        *self != Self::Changed
+    }
 }
 
 impl From<io::Error> for FileProblem {
     fn from(error: io::Error) -> Self {
-        match error.kind() {
-            io::ErrorKind::NotFound => Self::Vanished,
-            _ => Self::Unreadable(error.to_string()),
+        match has_left(&error) {
+            true => Self::Vanished,
+            false => Self::Unreadable(error.to_string()),
         }
     }
 }
@@ -173,8 +184,8 @@ impl<'a> Events<'a> {
         }
     }
 
-    fn problem(&self, exact: &ExactEntry, problem: FileProblem) -> Result<(), Error> {
-        let Some(Source::File(path, ..)) = &exact.source else {
+    fn problem(&self, source: &Source, problem: FileProblem) -> Result<(), Error> {
+        let Source::File(path, ..) = source else {
             return Ok(());
         };
         let is_new = self
@@ -353,33 +364,7 @@ impl Client {
             {
                 return Ok(report);
             }
-            // An older peer would ignore the folder, and pin the content.
-            if let UploadGoal::Folder(name, _) = &job.goal {
-                self.folder(name).await?;
-                // One request cannot mark its version as incomplete afterwards.
-                job.entries.iter_mut().for_each(ExactEntry::fail_on_change);
-            }
-            let (bytes, query, mut results, mut root) = (job.bytes(), job.query(), 0, None);
-            events.send(UploadEvent::Pinning {
-                root: None,
-                is_incomplete: false,
-            })?;
-            let mut lines = self.add_with_query(job.entries, query).await?;
-            while let Some(line) = lines.try_next().await? {
-                (root, results) = (line.cid.or(root), results + usize::from(line.cid.is_some()));
-                match line.cid {
-                    Some(_) => events.result(results, line)?,
-                    None => events.send(UploadEvent::Progress(line.bytes))?,
-                }
-            }
-            // An older peer behind a proxy reports no error.
-            let root = root.ok_or_else(|| Error::Decode("upload has no root".to_owned()))?;
-            Ok(UploadReport {
-                root,
-                read_bytes: bytes,
-                sent_bytes: bytes,
-                cache: FileCache::default(),
-            })
+            self.upload_whole(job, &events).await
         })
     }
 

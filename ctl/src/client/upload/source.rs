@@ -5,7 +5,7 @@ use std::{
     io::{self, Read, Seek, SeekFrom},
     mem::replace,
     os::unix::fs::MetadataExt,
-    path::PathBuf,
+    path::{Path, PathBuf},
     pin::Pin,
     task::{Context, Poll},
     time::SystemTime,
@@ -14,7 +14,8 @@ use std::{
 use bytes::Bytes;
 use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::client::{EntryContent, ExactEntry, UploadEntry};
+use super::FileProblem;
+use crate::client::{EntryContent, Error, ExactEntry, UploadEntry};
 
 /// Steps of the times of files in nanoseconds, on file systems with fractions of seconds and on others.
 const TICKS: (i128, i128) = (20_000_000, 2_000_000_000);
@@ -41,6 +42,26 @@ impl Stamp {
                 .map(|(seconds, nanos)| i128::from(seconds) * 1_000_000_000 + i128::from(nanos)),
         }
     }
+}
+
+/// Returns whether an error means that a path no longer exists.
+#[doc(hidden)]
+#[must_use]
+pub fn has_left(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+    )
+}
+
+/// Returns the error of an upload that cannot read a file.
+pub(super) fn unreadable(name: &str, error: &io::Error) -> Error {
+    Error::Upload(match has_left(error) {
+        true => format!(
+            "{name} vanished during the upload; repeat the command, or leave it out with --ignore"
+        ),
+        false => format!("{name}: {error}"),
+    })
 }
 
 #[derive(Debug, Clone)]
@@ -106,18 +127,45 @@ impl Source {
             .is_ok_and(|now| now.as_nanos().cast_signed() > changed + tick)
     }
 
-    /// Returns whether another file has taken the place of the listed one, which may have moved.
-    pub(super) fn is_replaced(&self) -> bool {
-        matches!(self, Self::File(_, stamp, listed) if stamp.inode != *listed)
+    /// Returns the problem of a file after a read, given the change that the read has noticed.
+    pub(super) fn problem(&self, change: Option<FileProblem>) -> Option<FileProblem> {
+        match self {
+            Self::File(_, stamp, listed) if stamp.inode != *listed => Some(FileProblem::Replaced),
+            _ => change,
+        }
     }
 
     /// Takes the present stamp of a file. Returns whether it differs.
     pub(super) fn refresh(&mut self) -> bool {
-        let Self::File(path, stamp, _) = self else {
+        let Self::File(path, stamp, listed) = self else {
             return false;
         };
-        !fs::metadata(path).is_ok_and(|now| replace(stamp, Stamp::of(&now)) == *stamp)
+        let Ok(now) = fs::metadata(&path).map(|meta| Stamp::of(&meta)) else {
+            return true;
+        };
+        let before = replace(stamp, now);
+        if now == before {
+            return false;
+        }
+        let is_renumbered = (now.size, now.times) == (before.size, before.times) && renumbers(path);
+        if is_renumbered && *listed == before.inode {
+            *listed = now.inode;
+        }
+        !is_renumbered
     }
+}
+
+/// Returns whether a file system can give a file a new inode when the kernel loads it again.
+#[cfg(target_os = "linux")]
+fn renumbers(path: &Path) -> bool {
+    /// FUSE, FAT, exFAT and two of SMB.
+    const TYPES: [u32; 5] = [0x6573_5546, 0x4d44, 0x2011_bab0, 0xff53_4d42, 0xfe53_4d42];
+    rustix::fs::statfs(path).is_ok_and(|system| TYPES.contains(&(system.f_type as u32)))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn renumbers(_: &Path) -> bool {
+    false
 }
 
 impl ExactEntry {
@@ -142,15 +190,6 @@ impl ExactEntry {
         self.source.as_ref().map_or(0, Source::size)
     }
 
-    /// Makes the read of a file fail if the file changes meanwhile.
-    pub(super) fn fail_on_change(&mut self) {
-        if let Some(Source::File(path, stamp, _)) = &self.source {
-            let mut file = LazyFile::new(path.clone(), stamp.size);
-            file.must_stay = true;
-            self.entry.content = EntryContent::File(Box::pin(file));
-        }
-    }
-
     /// Describes a file in memory. A cache takes the same name and revision for the same content.
     #[must_use]
     pub fn in_memory(name: &str, bytes: Bytes, revision: u64) -> Self {
@@ -171,9 +210,7 @@ impl ExactEntry {
 /// Its reads block the thread. For a small file, switching to another thread would take longer.
 struct LazyFile {
     path: PathBuf,
-    file: Option<(fs::File, Stamp)>,
-    /// Whether a change during the reads is an error.
-    must_stay: bool,
+    file: Option<fs::File>,
     /// Maximum number of bytes per read, which are zeroed first.
     read_bytes: usize,
 }
@@ -183,7 +220,6 @@ impl LazyFile {
         Self {
             path,
             file: None,
-            must_stay: false,
             // Files in `/proc` have the size 0.
             read_bytes: usize::try_from(size.max(4096)).unwrap_or(usize::MAX),
         }
@@ -197,47 +233,12 @@ impl AsyncRead for LazyFile {
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let (file, stamp) = match &mut this.file {
+        let file = match &mut this.file {
             Some(open) => open,
-            None => {
-                let file = fs::File::open(&this.path)?;
-                let stamp = Stamp::of(&file.metadata()?);
-                this.file.insert((file, stamp))
-            }
+            None => this.file.insert(fs::File::open(&this.path)?),
         };
         let read = file.read(out.initialize_unfilled_to(out.remaining().min(this.read_bytes)))?;
-        if read == 0 && this.must_stay && Stamp::of(&file.metadata()?) != *stamp {
-            let text =
-                "the file changed while it was read; save again, or leave it out with --ignore";
-            return Poll::Ready(Err(io::Error::other(text)));
-        }
         out.advance(read);
         Poll::Ready(Ok(()))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::io::AsyncReadExt;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn changed_file_fails_only_on_request() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("log");
-        for must_stay in [false, true] {
-            fs::write(&path, "old").unwrap();
-            let mut exact = ExactEntry::file("log", path.clone(), &fs::metadata(&path).unwrap());
-            if must_stay {
-                exact.fail_on_change();
-            }
-            let EntryContent::File(mut file) = exact.entry.content else {
-                panic!("no file");
-            };
-            file.read_u8().await.unwrap();
-            fs::write(&path, "longer").unwrap();
-            assert_eq!(file.read_to_end(&mut Vec::new()).await.is_err(), must_stay);
-        }
     }
 }

@@ -386,6 +386,11 @@ impl CommandContext {
             .await?
             .root;
         display.bar.finish_and_clear();
+        if display.has_replaced && !args.switch.force {
+            let text = "files were replaced during the upload; the site is unchanged";
+            let hint = "repeat the command after the build has ended, or use --ignore or --force";
+            return Err(unreadable(&args.directory, text).with_hint(hint));
+        }
         eprintln!("uploaded {} as {root}", format_size(tree.bytes));
         let Some(name) = &args.preview else {
             let target = format!("/ipfs/{root}");

@@ -205,7 +205,85 @@ fn files_that_change_or_vanish_during_a_run_are_named() {
     });
 }
 
-/// Saves the directory `data` through a proxy that lets another run add a file and save it first.
+/// Runs a command through a proxy, which acts before it passes on the first request with this start.
+async fn ctl_with_pause(
+    peer: &Peer,
+    args: &[&str],
+    start: &str,
+    action: impl FnOnce(),
+) -> (i32, String, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let host = listener.local_addr().unwrap().to_string();
+    let args = Vec::from_iter(args.iter().map(ToString::to_string));
+    let command =
+        spawn_blocking(move || run_ctl(&host, &Vec::from_iter(args.iter().map(String::as_str))));
+    let action = Cell::new(Some(action));
+    let relay = async |mut client: TcpStream| {
+        let mut server = TcpStream::connect(("127.0.0.1", peer.rest_port())).await?;
+        let ((mut requests, mut to_client), (mut responses, mut to_server)) =
+            (client.split(), server.split());
+        let forward = async {
+            let mut bytes = vec![0; 65_536];
+            while let count @ 1.. = requests.read(&mut bytes).await? {
+                if bytes.starts_with(start.as_bytes())
+                    && let Some(action) = action.take()
+                {
+                    action();
+                }
+                to_server.write_all(&bytes[..count]).await?;
+            }
+            to_server.shutdown().await
+        };
+        tokio::try_join!(forward, tokio::io::copy(&mut responses, &mut to_client))
+    };
+    let clients = stream::unfold(listener, async |it| Some((it.accept().await.ok()?.0, it)));
+    tokio::select! {
+        result = command => result.unwrap(),
+        () = clients.for_each_concurrent(None, |client| relay(client).map(drop)) => panic!("no proxy"),
+    }
+}
+
+#[test]
+fn add_and_deploy_name_files_that_change_after_the_listing() {
+    run_test(async {
+        let cluster = Cluster::start(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let (at, data) = (|name| peer.dir.join(name), peer.dir.join("data"));
+        let data = data.to_str().unwrap();
+        // These flags cause a request between the listing and the reads.
+        let add = ["add", "-rQ", "--name=logs", data];
+        let deploy = ["site", "deploy", "--message=logs", data, "example.org"];
+        for size in [10, 2 << 20] {
+            for (change, codes, text) in [
+                ("rotate", [4, 1], "data/log was replaced"),
+                ("remove", [1, 1], "data/log vanished"),
+                ("write", [0, 0], "data/log changed"),
+            ] {
+                for (args, expected) in [&add[..], &deploy].into_iter().zip(codes) {
+                    write(peer, "data/index.html", random_bytes(size));
+                    write(peer, "data/log", "old");
+                    let versions = || peer.ctl(&["site", "history", "example.org"]).1;
+                    let before = versions().lines().count();
+                    let act = || {
+                        if change != "write" {
+                            fs::rename(at("data/log"), at("log.1")).unwrap();
+                        }
+                        if change != "remove" {
+                            write(peer, "data/log", "newer");
+                        }
+                    };
+                    let (code, out, err) = ctl_with_pause(peer, args, "", act).await;
+                    let said = format!("{args:?}: {out}{err}");
+                    assert!(code == expected && said.contains(text), "{code} {said}");
+                    let has_switched = versions().lines().count() > before;
+                    assert_eq!(has_switched, args == deploy && code == 0, "{said}");
+                }
+            }
+        }
+    });
+}
+
+/// Lets another run add a file and save it first.
 #[test]
 fn overtaken_run_ends_no_version_and_saves_again() {
     run_test(async {
@@ -213,37 +291,16 @@ fn overtaken_run_ends_no_version_and_saves_again() {
         let peer = &cluster.peers[0];
         let data = peer.dir.join("data").display().to_string();
         write(peer, "data/old", "old");
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let host = listener.local_addr().unwrap().to_string();
         let [save, other] = [
             ("--keep=1", "--metadata=by=slow"),
             ("--keep=3", "--metadata=by=other"),
         ]
-        .map(|(keep, by)| ["folder", "save", keep, by, &data, "photos"].map(str::to_owned));
-        let slow = spawn_blocking(move || run_ctl(&host, &save.each_ref().map(String::as_str)));
-        let has_overtaken = Cell::new(false);
-        let relay = async |mut client: TcpStream| {
-            let mut server = TcpStream::connect(("127.0.0.1", peer.rest_port())).await?;
-            let ((mut requests, mut to_client), (mut responses, mut to_server)) =
-                (client.split(), server.split());
-            let forward = async {
-                let mut bytes = vec![0; 65_536];
-                while let count @ 1.. = requests.read(&mut bytes).await? {
-                    if bytes.starts_with(b"POST /uploads") && !has_overtaken.replace(true) {
-                        write(peer, "data/new", "new");
-                        assert_eq!(peer.ctl(&other.each_ref().map(String::as_str)).0, 0);
-                    }
-                    to_server.write_all(&bytes[..count]).await?;
-                }
-                to_server.shutdown().await
-            };
-            tokio::try_join!(forward, tokio::io::copy(&mut responses, &mut to_client))
+        .map(|(keep, by)| ["folder", "save", keep, by, &data, "photos"]);
+        let overtake = || {
+            write(peer, "data/new", "new");
+            assert_eq!(peer.ctl(&other).0, 0);
         };
-        let clients = stream::unfold(listener, async |it| Some((it.accept().await.ok()?.0, it)));
-        let (code, out, err) = tokio::select! {
-            saved = slow => saved.unwrap(),
-            () = clients.for_each_concurrent(None, |client| relay(client).map(drop)) => panic!("no proxy"),
-        };
+        let (code, out, err) = ctl_with_pause(peer, &save, "POST /uploads", overtake).await;
         assert!(code == 0 && out.starts_with("saved photos@3"), "{out}{err}");
         assert!(err.contains("photos@2 may be outdated"), "{err}");
         assert_eq!(peer.ctl(&["cat", "photos/new"]).1, "new");
