@@ -440,20 +440,20 @@ mod tests {
     async fn replaced_file_makes_each_pass_incomplete() {
         let dir = tempfile::tempdir().unwrap();
         let (path, params) = (dir.path().join("log"), AddParams::default());
-        for is_rotated in [false, true] {
+        for (is_rotated, text) in [(false, "newer"), (true, "newer"), (false, "")] {
             std::fs::write(&path, "old").unwrap();
             let meta = std::fs::metadata(&path).unwrap();
             let mut entries = [ExactEntry::file("log", path.clone(), &meta)];
             if is_rotated {
                 std::fs::rename(&path, dir.path().join("log.1")).unwrap();
             }
-            std::fs::write(&path, "newer").unwrap();
+            std::fs::write(&path, text).unwrap();
             for _ in 0..2 {
                 let mut ignore = |_| Ok(());
                 let events = Events::new(&mut ignore);
                 let mut pass = Import::new(&params, &events).unwrap();
                 pass.run(&mut entries, None).await.unwrap();
-                assert_eq!(pass.is_incomplete, is_rotated);
+                assert_eq!(pass.is_incomplete, is_rotated || text.is_empty());
             }
         }
     }

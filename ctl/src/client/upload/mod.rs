@@ -114,8 +114,8 @@ pub enum FileProblem {
     /// The file could not be read, for this reason.
     #[error("is unreadable, and left out: {0}")]
     Unreadable(String),
-    /// Another file has taken the place of the listed one, which may have moved to a path that the upload lacks.
-    #[error("was replaced during the upload, which may lack the earlier file")]
+    /// Another or a shorter file has taken the place of the listed one, whose content may have moved.
+    #[error("was replaced or truncated during the upload, which may lack its earlier content")]
     Replaced,
 }
 

@@ -66,8 +66,8 @@ pub(super) fn unreadable(name: &str, error: &io::Error) -> Error {
 
 #[derive(Debug, Clone)]
 pub(crate) enum Source {
-    /// Path, latest stamp, and the inode at the time of the listing.
-    File(PathBuf, Stamp, u64),
+    /// Path, latest stamp, and whether the listed content may have moved elsewhere.
+    File(PathBuf, Stamp, bool),
     /// Content, with a number that changes with it.
     Memory(Bytes, u64),
 }
@@ -130,28 +130,27 @@ impl Source {
     /// Returns the problem of a file after a read, given the change that the read has noticed.
     pub(super) fn problem(&self, change: Option<FileProblem>) -> Option<FileProblem> {
         match self {
-            Self::File(_, stamp, listed) if stamp.inode != *listed => Some(FileProblem::Replaced),
+            Self::File(.., true) => Some(FileProblem::Replaced),
             _ => change,
         }
     }
 
     /// Takes the present stamp of a file. Returns whether it differs.
     pub(super) fn refresh(&mut self) -> bool {
-        let Self::File(path, stamp, listed) = self else {
+        let Self::File(path, stamp, is_replaced) = self else {
             return false;
         };
         let Ok(now) = fs::metadata(&path).map(|meta| Stamp::of(&meta)) else {
             return true;
         };
         let before = replace(stamp, now);
-        if now == before {
+        if now == before || (now.size, now.times) == (before.size, before.times) && renumbers(path)
+        {
             return false;
         }
-        let is_renumbered = (now.size, now.times) == (before.size, before.times) && renumbers(path);
-        if is_renumbered && *listed == before.inode {
-            *listed = now.inode;
-        }
-        !is_renumbered
+        // A rotation can also copy and truncate a log, or give its inode to the new one.
+        *is_replaced |= now.inode != before.inode || now.size < before.size;
+        true
     }
 }
 
@@ -174,7 +173,7 @@ impl ExactEntry {
     pub fn file(name: &str, path: PathBuf, meta: &fs::Metadata) -> Self {
         let content = EntryContent::File(Box::pin(LazyFile::new(path.clone(), meta.len())));
         Self {
-            source: Some(Source::File(path, Stamp::of(meta), meta.ino())),
+            source: Some(Source::File(path, Stamp::of(meta), false)),
             ..UploadEntry {
                 content,
                 ..UploadEntry::bytes(name, "")
