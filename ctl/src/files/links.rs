@@ -17,20 +17,30 @@ const LINKS_MAX: usize = 40;
 /// Returns the path to which a link leads, unless it passes a file descriptor, as `/dev/stdout` does.
 #[must_use]
 pub fn target(link: &Path) -> PathBuf {
+    follow(link).unwrap_or_else(|| link.to_owned())
+}
+
+/// Returns whether a path leads to a file descriptor, such as that of `<(command)` in a shell.
+#[must_use]
+pub fn is_descriptor(path: &Path) -> bool {
+    follow(path).is_none()
+}
+
+fn follow(link: &Path) -> Option<PathBuf> {
     let mut path = link.to_owned();
     for _ in 0..LINKS_MAX {
         let parent = path::absolute(&path).ok();
         let parent = parent.and_then(|path| fs::canonicalize(path.parent()?).ok());
         let parent = parent.unwrap_or_default();
         if parent.starts_with("/proc") || parent == Path::new("/dev/fd") {
-            break;
+            return None;
         }
         match fs::read_link(&path) {
             Ok(next) => path = parent.join(next),
-            Err(_) => return path,
+            Err(_) => return Some(path),
         }
     }
-    link.to_owned()
+    Some(link.to_owned())
 }
 
 /// Returns whether a path stands for standard output, a pipe, a device or a file descriptor.

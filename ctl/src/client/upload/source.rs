@@ -58,8 +58,9 @@ pub fn has_left(error: &io::Error) -> bool {
 pub(super) fn unreadable(name: &str, error: &io::Error) -> Error {
     Error::Upload(match has_left(error) {
         true => format!(
-            "{name} vanished during the upload; repeat the command, or leave it out with --ignore"
+            "{name} vanished during the upload; repeat the command, or leave it out with --ignore NAME"
         ),
+        false if name.is_empty() => format!("reading the input: {error}"),
         false => format!("{name}: {error}"),
     })
 }

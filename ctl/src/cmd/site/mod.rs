@@ -388,7 +388,7 @@ impl CommandContext {
         display.bar.finish_and_clear();
         if display.has_replaced && !args.switch.force {
             let text = "files were replaced during the upload; the site is unchanged";
-            let hint = "repeat the command after the build has ended, or use --ignore or --force";
+            let hint = "repeat the command after the build has ended, or leave them out with --ignore NAME";
             return Err(unreadable(&args.directory, text).with_hint(hint));
         }
         eprintln!("uploaded {} as {root}", format_size(tree.bytes));

@@ -58,20 +58,12 @@ pub(super) struct Walk<'a> {
     start: usize,
     /// Each directory precedes those below it.
     listings: Vec<Listing>,
-    /// Paths that only a later listing has found. They are forgotten if they leave, as temporary files do.
-    arrived: HashSet<Vec<u8>>,
 }
 
 /// Returns whether a path of the upload is one of these, or below one.
 fn is_within(name: &[u8], tops: &HashSet<Vec<u8>>) -> bool {
     let mut ends = (0..=name.len()).filter(|end| name.get(*end).is_none_or(|byte| *byte == b'/'));
     ends.any(|end| tops.contains(&name[..end]))
-}
-
-/// Returns the entry with the same name from a sorted listing.
-fn find<'a>(children: &'a [Child], child: &Child) -> Option<&'a Child> {
-    let at = children.binary_search_by(|it| it.name.cmp(&child.name));
-    children.get(at.ok()?)
 }
 
 impl<'a> Walk<'a> {
@@ -88,7 +80,6 @@ impl<'a> Walk<'a> {
             tree,
             start,
             listings,
-            arrived: HashSet::new(),
         };
         walk.add(Place { path, name }, Vec::new())?;
         Ok(walk)
@@ -148,9 +139,8 @@ impl<'a> Walk<'a> {
                 continue;
             }
             match self.list_again(&mut listing, replaces) {
-                Ok((places, departures)) => {
+                Ok(places) => {
                     names.extend(places.iter().map(|place| place.name.clone()));
-                    names.extend(departures);
                     let with_ancestors = |place| (place, listing.ancestors.clone());
                     arrivals.extend(places.into_iter().map(with_ancestors));
                     self.listings.push(listing);
@@ -160,7 +150,7 @@ impl<'a> Walk<'a> {
                 Err(error) => self.report(listing.place.path, error)?,
             }
         }
-        if names.is_empty() {
+        if arrivals.is_empty() {
             return Ok(has_moved);
         }
         self.forget(&names);
@@ -173,12 +163,8 @@ impl<'a> Walk<'a> {
         Ok(true)
     }
 
-    /// Updates a listing. Returns what has arrived, and the paths of earlier arrivals that have left.
-    fn list_again(
-        &mut self,
-        listing: &mut Listing,
-        replaces: bool,
-    ) -> io::Result<(Vec<Place>, Vec<Vec<u8>>)> {
+    /// Updates a listing, and returns what has arrived.
+    fn list_again(&mut self, listing: &mut Listing, replaces: bool) -> io::Result<Vec<Place>> {
         let (options, place, argument) =
             (self.options, &listing.place, listing.ancestors.len() == 1);
         // A symbolic link in its place could lead to private files.
@@ -190,22 +176,14 @@ impl<'a> Walk<'a> {
         let known = replace(&mut listing.children, children);
         let was_left_out = known.is_empty() && !argument && !options.empty_dirs;
         if was_left_out && !listing.children.is_empty() {
-            return Ok((vec![place.clone()], Vec::new()));
+            return Ok(vec![place.clone()]);
         }
-        let mut arrivals = Vec::new();
-        for child in &listing.children {
-            match find(&known, child) {
-                Some(earlier) if !replaces || earlier == child => continue,
-                Some(_) => {}
-                None => self.arrived.extend([place.join(child).name]),
-            }
-            arrivals.push(place.join(child));
-        }
-        let departures = (known.iter())
-            .filter(|child| find(&listing.children, child).is_none())
-            .map(|child| place.join(child).name)
-            .filter(|name| is_within(name, &self.arrived));
-        Ok((arrivals, departures.collect()))
+        let is_new = |child: &&Child| match known.binary_search_by(|it| it.name.cmp(&child.name)) {
+            Ok(at) => replaces && known[at] != **child,
+            Err(_) => true,
+        };
+        let arrivals = listing.children.iter().filter(is_new);
+        Ok(arrivals.map(|child| place.join(child)).collect())
     }
 
     /// Removes the entries with these paths, and all below them.
@@ -256,22 +234,6 @@ mod tests {
         options.add_path(&at("d"), &mut later).unwrap();
         assert_eq!(describe(&tree), describe(&later));
         assert_eq!(tree.bytes, (2..=8).sum::<u64>());
-    }
-
-    #[test]
-    fn only_arrivals_are_forgotten_when_they_leave() {
-        let temp = tempfile::tempdir().unwrap();
-        let at = |path: &str| temp.path().join(path);
-        fs::write(at("a.tmp"), "a").unwrap();
-        let (options, mut tree) = (recursive(), UploadTree::default());
-        let mut walk = Walk::start(&options, temp.path(), b"d".into(), &mut tree).unwrap();
-        fs::rename(at("a.tmp"), at("a")).unwrap();
-        fs::write(at("b.tmp"), "bb").unwrap();
-        assert!(walk.add_round(true).unwrap());
-        fs::rename(at("b.tmp"), at("b")).unwrap();
-        assert!(walk.add_round(false).unwrap());
-        let entries = vec![("d", 0), ("d/a", 1), ("d/a.tmp", 1), ("d/b", 2)];
-        assert_eq!(describe(&tree), (entries, 4));
     }
 
     #[test]
