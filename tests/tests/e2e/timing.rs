@@ -14,10 +14,16 @@ const LIMIT: Duration = Duration::from_secs(7);
 #[test]
 fn distant_peers_replace_killed_leader_promptly() {
     run_test(async {
-        let mut cluster = Cluster::start(Setup::with_peers(3)).await;
+        let mut cluster = Cluster::start(Setup::with_peers(1)).await;
+        // Voters space their elections by the round trips that they have measured. With a later
+        // delay, they would split the vote.
         for number in 0..3 {
             cluster.set_link(number, LinkCondition::Delay(Duration::from_millis(35)));
         }
+        cluster.add().await;
+        cluster.add().await;
+        cluster.wait_until_connected().await;
+        cluster.wait_for_voters().await;
         add(&cluster.peers[0], "", &random_bytes(1000)).await;
         let leader = cluster.leader().await;
         cluster.peers[leader].kill();
