@@ -150,7 +150,9 @@ impl Source {
             return false;
         }
         // A rotation can also copy and truncate a log, or give its inode to the new one.
-        *is_replaced |= now.inode != before.inode || now.size < before.size;
+        *is_replaced |= now.inode != before.inode
+            || now.size < before.size
+            || creation_time(path).is_some_and(|created| created > before.times[1]);
         true
     }
 }
@@ -166,6 +168,22 @@ fn renumbers(path: &Path) -> bool {
 #[cfg(not(target_os = "linux"))]
 fn renumbers(_: &Path) -> bool {
     false
+}
+
+/// Returns nanoseconds since 1970. With musl, the standard library lacks this time.
+#[cfg(target_os = "linux")]
+fn creation_time(path: &Path) -> Option<i128> {
+    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+    let found = statx(CWD, path, AtFlags::empty(), StatxFlags::BTIME).ok()?;
+    let time = (found.stx_mask & StatxFlags::BTIME.bits() != 0).then_some(found.stx_btime)?;
+    Some(i128::from(time.tv_sec) * 1_000_000_000 + i128::from(time.tv_nsec))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn creation_time(path: &Path) -> Option<i128> {
+    let time = fs::metadata(path).ok()?.created().ok()?;
+    let since = time.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+    Some(since.as_nanos().cast_signed())
 }
 
 impl ExactEntry {
@@ -240,5 +258,32 @@ impl AsyncRead for LazyFile {
         let read = file.read(out.initialize_unfilled_to(out.remaining().min(this.read_bytes)))?;
         out.advance(read);
         Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn longer_file_is_replaced_only_if_it_is_new() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        for is_new in [false, true] {
+            fs::write(&path, "old").unwrap();
+            let exact = ExactEntry::file("log", path.clone(), &fs::metadata(&path).unwrap());
+            let mut source = exact.source.unwrap();
+            while !source.is_settled() {
+                std::thread::yield_now();
+            }
+            // ext4 gives the same inode to the next file.
+            if is_new {
+                fs::remove_file(&path).unwrap();
+            }
+            fs::write(&path, "longer").unwrap();
+            assert!(source.refresh());
+            let expected = is_new.then_some(FileProblem::Replaced);
+            assert_eq!(source.problem(None), expected);
+        }
     }
 }
