@@ -259,7 +259,9 @@ pub enum SpecError {
     #[error("too many user allocations: the limit is {USER_ALLOCATIONS_MAX}")]
     UserAllocations,
     /// The options are too large in total.
-    #[error("pin options too large: the limit is {SPEC_BYTES_MAX} bytes")]
+    #[error(
+        "pin options too large: the limit is {SPEC_BYTES_MAX} bytes for the name, the metadata and the origins together"
+    )]
     Bytes,
 }
 

@@ -353,6 +353,27 @@ fn origin_brings_the_content_that_a_backup_lacks() {
 }
 
 #[test]
+fn version_whose_pin_has_no_space_for_an_origin_is_named() {
+    run_test(async {
+        let cluster = Cluster::start(with_gateways(1)).await;
+        let (peer, dir) = (&cluster.peers[0], tempfile::tempdir().unwrap());
+        let (copy, files) = (dir.path().display(), directory(&[("file", "text")]));
+        let save = format!("--json folder save {} docs", files.path().display());
+        let saved = peer.ctl(&Vec::from_iter(save.split(' '))).1;
+        let saved: Value = serde_json::from_str(&saved).unwrap();
+        run(peer, 0, &format!("backup --content {copy}"));
+        fs::remove_file(dir.path().join("content-000001.car")).unwrap();
+        let origin = format!("--origin http://127.0.0.1:{}", peer.gateway_port());
+        let heir = Cluster::start(Setup::with_peers(1)).await;
+        let (new, text) = (&heir.peers[0], "x".repeat(12_270));
+        let cid = saved["cid"].as_str().unwrap();
+        run(new, 0, &format!("pin add --metadata k={text} {cid}"));
+        let failed = run(new, 2, &format!("restore {origin} {copy}"));
+        assert!(failed.contains("no space for the origins"), "{failed}");
+    });
+}
+
+#[test]
 fn pin_without_room_for_an_origin_names_a_way() {
     run_test(async {
         let cluster = Cluster::start(with_gateways(1)).await;

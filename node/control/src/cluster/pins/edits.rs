@@ -10,7 +10,7 @@ use ipfs_cluster_protocol::{
     id::Cid,
     limits::SPEC_BYTES_MAX,
     list::ListId,
-    pin::{Pin, PinSpec, Replication},
+    pin::{Pin, PinSpec, Replication, SpecError},
     placement::RULES_KEY,
     rpc::{ClaimRequest, Claimant, Existing, PinIntent},
     state::query::{self, DescribedClaim, UnpinPlan},
@@ -64,9 +64,7 @@ impl Cluster {
     pub async fn edit_pin(&self, cid: Cid, edit: PinEdit) -> Result<(Pin, Commit), ClusterError> {
         self.require_trash().await?;
         if codec::encoded_len(&edit) > SPEC_BYTES_MAX {
-            return Err(ClusterError::invalid(format!(
-                "pin options too large: the limit is {SPEC_BYTES_MAX} bytes"
-            )));
+            return Err(ClusterError::invalid(SpecError::Bytes));
         }
         if self.is_limited() {
             let command = ClaimCommand::Edit(cid, edit.into(), Vec::new(), IfRev::Any);

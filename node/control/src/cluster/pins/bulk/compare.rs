@@ -29,7 +29,7 @@ impl BulkChange {
             PinChange::Restore(pin) => &pin.spec,
             PinChange::RestoreClaims(saved) => &saved.pin.spec,
         };
-        let has_all = |spec: &PinSpec| self.origins.iter().all(|o| spec.origins.contains(o));
+        let has_all = |spec: &PinSpec| has_origins(spec, &self.origins);
         let fits = match (self.change.minimum(if_absent), pin) {
             (Some(_), KnownPin::Exists { spec, .. }) if !has_all(spec) => {
                 has_all(&raised_by_import(spec, wanted))
@@ -39,11 +39,19 @@ impl BulkChange {
         if fits || self.change.is_expired(now) {
             return Ok(());
         }
-        Err(ClusterError::Invalid(Reason::new(
-            "pin options too large: the name and the metadata leave no space for the origins; the other options apply",
-            "download the content as a CAR file, store it with `ipfs-cluster-ctl import FILE`, and repeat the command without --origin",
-        )))
+        Err(origins_do_not_fit())
     }
+}
+
+pub(super) fn has_origins(spec: &PinSpec, origins: &[String]) -> bool {
+    origins.iter().all(|origin| spec.origins.contains(origin))
+}
+
+pub(super) fn origins_do_not_fit() -> ClusterError {
+    ClusterError::Invalid(Reason::new(
+        "pin options too large: the name and the metadata leave no space for the origins; the other options apply",
+        "download the content as a CAR file, store it with `ipfs-cluster-ctl import FILE`, and repeat the command without --origin",
+    ))
 }
 
 impl PinChange {

@@ -1,18 +1,21 @@
 //! Restores the claims and the origins of a line of a backup.
 
+use std::sync::atomic::Ordering;
+
 use ipfs_cluster_protocol::{
     claim::{Claim, ClaimCommand, Owner},
     codec,
     command::LEVEL_ORIGINS,
-    id::Cid,
+    id::{Cid, LogIndex},
     limits::PIN_BYTES_MAX,
+    pin::Pin,
     rpc::{ClaimRequest, WriteRequest},
     state::{query, restore::SavedPin},
 };
 
 use super::{
     BulkRun, ChangeEffect, PinChange,
-    compare::{KnownPin, has_expired},
+    compare::{KnownPin, has_expired, has_origins, origins_do_not_fit},
 };
 use crate::cluster::ClusterError;
 
@@ -83,11 +86,24 @@ impl BulkRun {
         cid: Cid,
         origins: Vec<String>,
     ) -> Result<(), ClusterError> {
-        if !self.options.dry_run && self.cluster.has_level(LEVEL_ORIGINS).await? {
-            let request = ClaimRequest::Command(ClaimCommand::AddOrigins(cid, origins));
-            self.write(WriteRequest::Claim(request.into())).await?;
+        if self.options.dry_run || !self.cluster.has_level(LEVEL_ORIGINS).await? {
+            return Ok(());
         }
-        Ok(())
+        let request = ClaimRequest::Command(ClaimCommand::AddOrigins(cid, origins.clone()));
+        self.write(WriteRequest::Claim(request.into())).await?;
+        // The options of another owner can take the space.
+        let written = LogIndex(self.last_index.load(Ordering::Relaxed));
+        self.cluster.wait_for_events(written).await;
+        let pin = (self.cluster).read_state(move |state| query::pin_by_cid(state, &cid));
+        let Some(Pin { mut spec, .. }) = pin.await? else {
+            return Ok(());
+        };
+        // This peer may still lag.
+        spec.prepend_origins(&origins);
+        match has_origins(&spec, &origins) {
+            true => Ok(()),
+            false => Err(origins_do_not_fit()),
+        }
     }
 
     /// Removes the claims of denied roots on their parts, and returns one of the denials.
