@@ -6,7 +6,7 @@
 use std::{
     collections::HashSet,
     ffi::OsString,
-    io,
+    fs, io,
     mem::{replace, take},
     os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::{Path, PathBuf},
@@ -51,11 +51,10 @@ struct Listing {
     children: Vec<Child>,
 }
 
-pub(super) struct Walk<'a> {
+/// Listing of one argument, which has a tree of its own.
+pub(in crate::cmd) struct Walk<'a> {
     options: &'a WalkOptions,
     tree: &'a mut UploadTree,
-    /// Position of the first entry of this walk in the tree.
-    start: usize,
     /// Each directory precedes those below it.
     listings: Vec<Listing>,
 }
@@ -68,17 +67,21 @@ fn is_within(name: &[u8], tops: &HashSet<Vec<u8>>) -> bool {
 
 impl<'a> Walk<'a> {
     /// Adds an argument of the command, and all entries below.
-    pub(super) fn start(
+    pub(in crate::cmd) fn start(
         options: &'a WalkOptions,
         path: &Path,
-        name: Vec<u8>,
         tree: &'a mut UploadTree,
     ) -> io::Result<Self> {
-        let (start, listings, path) = (tree.uploads.len(), Vec::new(), path.to_owned());
+        let name = match path.file_name() {
+            Some(name) => name.as_bytes().to_vec(),
+            None => fs::canonicalize(path)?
+                .file_name()
+                .map_or_else(Vec::new, |name| name.as_bytes().to_vec()),
+        };
+        let (listings, path) = (Vec::new(), path.to_owned());
         let mut walk = Self {
             options,
             tree,
-            start,
             listings,
         };
         walk.add(Place { path, name }, Vec::new())?;
@@ -121,10 +124,15 @@ impl<'a> Walk<'a> {
     }
 
     /// Adds the entries that have appeared or replaced others since the listing of their directory.
-    pub(super) fn add_arrivals(&mut self) -> io::Result<()> {
+    /// They can come from any argument, so each round passes through all.
+    pub(in crate::cmd) fn finish(walks: &mut [Self]) -> io::Result<()> {
         // A replaced entry may have moved, and only a further round would find it.
         for round in 1..=ROUNDS_MAX {
-            if !self.add_round(round < ROUNDS_MAX)? {
+            let mut goes_on = false;
+            for walk in &mut *walks {
+                goes_on |= walk.add_round(round < ROUNDS_MAX)?;
+            }
+            if !goes_on {
                 break;
             }
         }
@@ -158,8 +166,7 @@ impl<'a> Walk<'a> {
             self.add(place, ancestors)?;
         }
         let is_slash = |byte: &u8| *byte == b'/';
-        self.tree.uploads[self.start..]
-            .sort_by(|a, b| a.path.split(is_slash).cmp(b.path.split(is_slash)));
+        (self.tree.uploads).sort_by(|a, b| a.path.split(is_slash).cmp(b.path.split(is_slash)));
         Ok(true)
     }
 
@@ -189,7 +196,7 @@ impl<'a> Walk<'a> {
     /// Removes the entries with these paths, and all below them.
     fn forget(&mut self, names: &HashSet<Vec<u8>>) {
         let uploads = &mut self.tree.uploads;
-        let removed = uploads.extract_if(self.start.., |exact| is_within(&exact.path, names));
+        let removed = uploads.extract_if(.., |exact| is_within(&exact.path, names));
         self.tree.bytes -= removed.map(|exact| exact.size()).sum::<u64>();
         (self.listings).retain(|listing| !is_within(&listing.place.name, names));
     }
@@ -197,8 +204,6 @@ impl<'a> Walk<'a> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::{super::tests::recursive, *};
 
     fn describe(tree: &UploadTree) -> (Vec<(&str, u64)>, u64) {
@@ -218,7 +223,7 @@ mod tests {
             fs::write(at(file), vec![0; size + 1]).unwrap();
         }
         let (options, mut tree) = (recursive(), UploadTree::default());
-        let mut walk = Walk::start(&options, &at("d"), b"d".into(), &mut tree).unwrap();
+        let walk = Walk::start(&options, &at("d"), &mut tree).unwrap();
         for (from, to) in [
             ("ahead/p", "d/a/p"),
             ("ahead/over", "d/a/over"),
@@ -229,7 +234,7 @@ mod tests {
         ] {
             fs::rename(at(from), at(to)).unwrap();
         }
-        walk.add_arrivals().unwrap();
+        Walk::finish(&mut [walk]).unwrap();
         let mut later = UploadTree::default();
         options.add_path(&at("d"), &mut later).unwrap();
         assert_eq!(describe(&tree), describe(&later));
@@ -237,14 +242,31 @@ mod tests {
     }
 
     #[test]
+    fn file_that_moves_into_an_earlier_argument_is_added() {
+        let temp = tempfile::tempdir().unwrap();
+        let at = |path: &str| temp.path().join(path);
+        for directory in ["done", "inbox"] {
+            fs::create_dir(at(directory)).unwrap();
+        }
+        fs::write(at("inbox/x"), "x").unwrap();
+        let (options, [mut done, mut inbox]) = (recursive(), <[UploadTree; 2]>::default());
+        let first = Walk::start(&options, &at("done"), &mut done).unwrap();
+        fs::rename(at("inbox/x"), at("done/x")).unwrap();
+        let second = Walk::start(&options, &at("inbox"), &mut inbox).unwrap();
+        Walk::finish(&mut [first, second]).unwrap();
+        let entries = vec![("done", 0), ("done/x", 1), ("inbox", 0)];
+        assert_eq!(describe(&done.join(inbox)), (entries, 1));
+    }
+
+    #[test]
     fn link_without_a_target_is_named() {
         let temp = tempfile::tempdir().unwrap();
         let (mut options, mut tree) = (recursive(), UploadTree::default());
         options.dereference_symlinks = true;
-        let mut walk = Walk::start(&options, temp.path(), b"d".into(), &mut tree).unwrap();
+        let walk = Walk::start(&options, temp.path(), &mut tree).unwrap();
         std::os::unix::fs::symlink("none", temp.path().join("link")).unwrap();
         let later = options.add_path(temp.path(), &mut UploadTree::default());
-        for result in [walk.add_arrivals(), later] {
+        for result in [Walk::finish(&mut [walk]), later] {
             let error = result.unwrap_err().to_string();
             assert!(error.contains("/link: No such file"), "{error}");
         }
@@ -260,7 +282,7 @@ mod tests {
         fs::write(at("private/sub/key"), "secret").unwrap();
         let (mut options, mut tree) = (recursive(), UploadTree::default());
         options.empty_dirs = false;
-        let mut walk = Walk::start(&options, &at("d"), b"d".into(), &mut tree).unwrap();
+        let mut walk = Walk::start(&options, &at("d"), &mut tree).unwrap();
         fs::write(at("d/empty/x"), "x").unwrap();
         fs::remove_dir_all(at("d/link")).unwrap();
         std::os::unix::fs::symlink("../private", at("d/link")).unwrap();
