@@ -22,8 +22,8 @@ pub(super) struct UploadDisplay {
     pub(super) bar: ProgressBar,
     /// Number of the files that have changed, vanished or were unreadable.
     pub(super) problems: u64,
-    /// Whether a listed file may have moved to a path that the upload lacks.
-    pub(super) has_replaced: bool,
+    /// Whether the upload may lack a listed file, or a part of it.
+    pub(super) is_incomplete: bool,
     retried_at: Option<Instant>,
 }
 
@@ -34,7 +34,7 @@ impl UploadDisplay {
         Self {
             bar,
             problems: 0,
-            has_replaced: false,
+            is_incomplete: false,
             retried_at: None,
         }
     }
@@ -46,7 +46,7 @@ impl UploadDisplay {
 
     pub(super) fn problem(&mut self, path: &Path, problem: &FileProblem) {
         self.problems += 1;
-        self.has_replaced |= *problem == FileProblem::Replaced;
+        self.is_incomplete |= problem.makes_incomplete();
         self.warn(&format!("{} {problem}", path.display()));
     }
 

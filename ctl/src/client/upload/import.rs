@@ -270,7 +270,8 @@ impl<'a, 'e> Import<'a, 'e> {
         let mut problem = None;
         loop {
             let root = self.read(exact, attributes).await?;
-            match (exact.source.as_mut().is_some_and(Source::refresh), &problem) {
+            let has_changed = exact.source.as_mut().map_or(Ok(false), Source::refresh)?;
+            match (has_changed, &problem) {
                 (false, _) => return Ok((root, problem)),
                 (true, None) => problem = Some(FileProblem::Changed),
                 (true, Some(_)) => return Ok((root, Some(FileProblem::Changing))),

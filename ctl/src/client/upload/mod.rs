@@ -121,7 +121,9 @@ pub enum FileProblem {
 
 impl FileProblem {
     /// Returns whether the upload may lack the file, or a part of it.
-    fn makes_incomplete(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn makes_incomplete(&self) -> bool {
         *self != Self::Changed
     }
 }

@@ -137,23 +137,21 @@ impl Source {
     }
 
     /// Takes the present stamp of a file. Returns whether it differs.
-    pub(super) fn refresh(&mut self) -> bool {
+    pub(super) fn refresh(&mut self) -> io::Result<bool> {
         let Self::File(path, stamp, is_replaced) = self else {
-            return false;
+            return Ok(false);
         };
-        let Ok(now) = fs::metadata(&path).map(|meta| Stamp::of(&meta)) else {
-            return true;
-        };
+        let now = Stamp::of(&fs::metadata(&path)?);
         let before = replace(stamp, now);
         if now == before || (now.size, now.times) == (before.size, before.times) && renumbers(path)
         {
-            return false;
+            return Ok(false);
         }
         // A rotation can also copy and truncate a log, or give its inode to the new one.
         *is_replaced |= now.inode != before.inode
             || now.size < before.size
             || creation_time(path).is_some_and(|created| created > before.times[1]);
-        true
+        Ok(true)
     }
 }
 
@@ -281,7 +279,7 @@ mod tests {
                 fs::remove_file(&path).unwrap();
             }
             fs::write(&path, "longer").unwrap();
-            assert!(source.refresh());
+            assert!(source.refresh().unwrap());
             let expected = is_new.then_some(FileProblem::Replaced);
             assert_eq!(source.problem(None), expected);
         }

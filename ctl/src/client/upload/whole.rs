@@ -59,7 +59,7 @@ impl Watched {
         let Some(mut source) = self.source.take() else {
             return Ok(());
         };
-        let change = match source.refresh() {
+        let change = match source.refresh()? {
             true => Some(FileProblem::Changing),
             false => (self.was_changed == Some(true)).then_some(FileProblem::Changed),
         };
@@ -83,8 +83,10 @@ impl AsyncRead for Watched {
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let (this, space) = (self.get_mut(), out.remaining());
-        this.was_changed
-            .get_or_insert_with(|| this.source.as_mut().is_some_and(Source::refresh));
+        if let (None, Some(source)) = (this.was_changed, &mut this.source) {
+            // The read reports an error itself.
+            this.was_changed = Some(source.refresh().unwrap_or(true));
+        }
         let result = match ready!(this.content.as_mut().poll_read(context, out)) {
             Ok(()) if space > 0 && out.remaining() == space => this.check_at_end(),
             result => result,
@@ -161,6 +163,7 @@ mod tests {
             ("before", true, Some(FileProblem::Changed)),
             ("during", true, None),
             ("during", false, Some(FileProblem::Changing)),
+            ("removed", false, None),
             ("rotated", true, None),
             ("rotated", false, Some(FileProblem::Replaced)),
         ] {
@@ -172,11 +175,14 @@ mod tests {
                 panic!("no file");
             };
             match change {
-                "during" => drop(file.read_u8().await.unwrap()),
+                "during" | "removed" => drop(file.read_u8().await.unwrap()),
                 "rotated" => fs::rename(&path, dir.path().join("log.1")).unwrap(),
                 _ => {}
             }
             fs::write(&path, "longer").unwrap();
+            if change == "removed" {
+                fs::remove_file(&path).unwrap();
+            }
             let read = file.read_to_end(&mut Vec::new()).await;
             assert_eq!(read.is_ok(), expected.is_some(), "{change}");
             let found = findings.lock().unwrap().pop().unwrap();

@@ -263,7 +263,7 @@ impl CommandContext {
         let before = self.client.begin_version(&args.name, &mut version).await?;
         let mut tree = args.read_files(params)?;
         let mut display = display_of(&mut tree);
-        version.is_incomplete = display.problems > 0;
+        version.is_incomplete = display.is_incomplete;
         let mut params = args.params(self.client.cid_profile().await?)?;
         // The first round has applied the flags as far as they weaken nothing that is newer.
         if round > 1 && before.is_some() {

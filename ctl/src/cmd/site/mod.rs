@@ -386,8 +386,8 @@ impl CommandContext {
             .await?
             .root;
         display.bar.finish_and_clear();
-        if display.has_replaced && !args.switch.force {
-            let text = "files were replaced during the upload; the site is unchanged";
+        if display.is_incomplete && !args.switch.force {
+            let text = "files changed during the upload; the site is unchanged";
             let hint = "repeat the command after the build has ended, or leave them out with --ignore NAME";
             return Err(unreadable(&args.directory, text).with_hint(hint));
         }
