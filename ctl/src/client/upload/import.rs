@@ -290,7 +290,10 @@ impl<'a, 'e> Import<'a, 'e> {
         let mut opened = exact
             .source
             .as_ref()
-            .map(|source| source.open(0))
+            .map(|source| match self.found {
+                Some(_) => source.open_for_cache(),
+                None => source.open(0),
+            })
             .transpose()?;
         let expected = exact
             .source
@@ -456,6 +459,47 @@ mod tests {
                 pass.run(&mut entries, None).await.unwrap();
                 assert_eq!(pass.is_incomplete, is_rotated || text.is_empty());
             }
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    #[expect(unsafe_code, reason = "the test writes through a memory map")]
+    async fn write_through_a_memory_map_outdates_the_cache() {
+        use std::{fs, os::fd::AsRawFd, ptr::null_mut};
+        let (dir, params) = (tempfile::tempdir().unwrap(), AddParams::default());
+        // See the manual for other file systems.
+        if rustix::fs::statfs(dir.path()).unwrap().f_type != 0xef53 {
+            return eprintln!("skipped, because the directory is not on ext4");
+        }
+        let path = dir.path().join("db");
+        let mut file = fs::File::create_new(&path).unwrap();
+        io::Write::write_all(&mut file, &[0; 4096]).unwrap();
+        let (access, fd) = (libc::PROT_READ | libc::PROT_WRITE, file.as_raw_fd());
+        // SAFETY: The kernel chooses the address.
+        let page = unsafe { libc::mmap(null_mut(), 4096, access, libc::MAP_SHARED, fd, 0) };
+        assert_ne!(page, libc::MAP_FAILED);
+        let mut cache = FileCache::default();
+        for (byte, read_bytes) in [(Some(1), 4096), (Some(2), 4096), (None, 0)] {
+            if let Some(byte) = byte {
+                // SAFETY: The page stays mapped, and has no references.
+                unsafe { page.cast::<u8>().write_volatile(byte) };
+            }
+            let meta = fs::metadata(&path).unwrap();
+            let mut entries = [ExactEntry::file("db", path.clone(), &meta)];
+            while !entries[0].source.as_ref().unwrap().is_settled() {
+                yield_now().await;
+            }
+            let mut ignore = |_| Ok(());
+            let events = Events::new(&mut ignore);
+            let mut pass = Import::new(&params, &events).unwrap();
+            (pass.known, pass.found) = (Some(&cache), Some(FileCache::default()));
+            pass.run(&mut entries, None).await.unwrap();
+            assert_eq!(pass.read_bytes, read_bytes, "{byte:?}");
+            cache = pass.found.unwrap();
+            // Ends the writeback, so that the next one does not skip the page.
+            // SAFETY: The call takes no pointer.
+            unsafe { libc::sync_file_range(fd, 0, 0, libc::SYNC_FILE_RANGE_WAIT_BEFORE) };
         }
     }
 

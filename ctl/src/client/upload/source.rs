@@ -105,6 +105,14 @@ impl Source {
         })
     }
 
+    /// Opens a file whose stamp goes into a cache.
+    pub(super) fn open_for_cache(&self) -> io::Result<Box<dyn Read + Send>> {
+        let Self::File(path, ..) = self else {
+            return self.open(0);
+        };
+        Ok(Box::new(fs::File::open(path).inspect(start_writeback)?))
+    }
+
     /// Returns whether any later write changes the stamp. A write within the same tick of the clock would not.
     pub(super) fn is_settled(&self) -> bool {
         let Self::File(
@@ -154,6 +162,20 @@ impl Source {
         Ok(true)
     }
 }
+
+/// Makes the next write through a memory map change the times. Only the first write to a clean page does that.
+///
+/// Waiting for the disk would be slow, and could take the report of a write error from the owner of the file.
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "rustix lacks this function")]
+fn start_writeback(file: &fs::File) {
+    use std::os::fd::AsRawFd;
+    // SAFETY: The call takes no pointer, and the descriptor is open.
+    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+}
+
+#[cfg(not(target_os = "linux"))]
+fn start_writeback(_: &fs::File) {}
 
 /// Returns whether a file system can give a file a new inode when the kernel loads it again.
 #[cfg(target_os = "linux")]
