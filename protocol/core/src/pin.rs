@@ -260,7 +260,7 @@ pub enum SpecError {
     UserAllocations,
     /// The options are too large in total.
     #[error(
-        "pin options too large: the limit is {SPEC_BYTES_MAX} bytes for the name, the metadata and the origins together"
+        "pin options too large: the limit is {SPEC_BYTES_MAX} bytes for name, metadata, origins and allocations together"
     )]
     Bytes,
 }
