@@ -467,14 +467,10 @@ mod tests {
     #[expect(unsafe_code, reason = "the test writes through a memory map")]
     async fn write_through_a_memory_map_outdates_the_cache() {
         use std::{fs, os::fd::AsRawFd, ptr::null_mut};
-        let (dir, params) = (tempfile::tempdir().unwrap(), AddParams::default());
-        // See the manual for other file systems.
-        if rustix::fs::statfs(dir.path()).unwrap().f_type != 0xef53 {
-            return eprintln!("skipped, because the directory is not on ext4");
-        }
-        let path = dir.path().join("db");
-        let mut file = fs::File::create_new(&path).unwrap();
-        io::Write::write_all(&mut file, &[0; 4096]).unwrap();
+        let Some(file) = super::super::source::tests::zeros_on_ext4(4096) else {
+            return eprintln!("skipped without ext4");
+        };
+        let (path, params) = (file.path().to_owned(), AddParams::default());
         let (access, fd) = (libc::PROT_READ | libc::PROT_WRITE, file.as_raw_fd());
         // SAFETY: The kernel chooses the address.
         let page = unsafe { libc::mmap(null_mut(), 4096, access, libc::MAP_SHARED, fd, 0) };
@@ -497,9 +493,6 @@ mod tests {
             pass.run(&mut entries, None).await.unwrap();
             assert_eq!(pass.read_bytes, read_bytes, "{byte:?}");
             cache = pass.found.unwrap();
-            // Ends the writeback, so that the next one does not skip the page.
-            // SAFETY: The call takes no pointer.
-            unsafe { libc::sync_file_range(fd, 0, 0, libc::SYNC_FILE_RANGE_WAIT_BEFORE) };
         }
     }
 

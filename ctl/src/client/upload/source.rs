@@ -110,7 +110,10 @@ impl Source {
         let Self::File(path, ..) = self else {
             return self.open(0);
         };
-        Ok(Box::new(fs::File::open(path).inspect(start_writeback)?))
+        let file = fs::File::open(path)?;
+        #[cfg(target_os = "linux")]
+        expose_writes(&file)?;
+        Ok(Box::new(file))
     }
 
     /// Returns whether any later write changes the stamp. A write within the same tick of the clock would not.
@@ -163,19 +166,23 @@ impl Source {
     }
 }
 
-/// Makes the next write through a memory map change the times. Only the first write to a clean page does that.
+/// Makes each write either precede the next read or change the times, where the file system supports that.
 ///
-/// Waiting for the disk would be slow, and could take the report of a write error from the owner of the file.
+/// This costs time for a file that has just been written, so uploads without a cache do without it.
 #[cfg(target_os = "linux")]
-#[expect(unsafe_code, reason = "rustix lacks this function")]
-fn start_writeback(file: &fs::File) {
+#[expect(unsafe_code, reason = "rustix lacks sync_file_range")]
+fn expose_writes(mut file: &fs::File) -> io::Result<()> {
     use std::os::fd::AsRawFd;
+    // A long write sets the times at its start. Unlike a read, this seek waits for its end.
+    if let Ok(1..) = rustix::fs::seek(file, rustix::fs::SeekFrom::Data(0)) {
+        file.rewind()?;
+    }
+    // A write through a memory map sets the times only if its page is clean.
+    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
     // SAFETY: The call takes no pointer, and the descriptor is open.
-    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) };
+    Ok(())
 }
-
-#[cfg(not(target_os = "linux"))]
-fn start_writeback(_: &fs::File) {}
 
 /// Returns whether a file system can give a file a new inode when the kernel loads it again.
 #[cfg(target_os = "linux")]
@@ -282,8 +289,50 @@ impl AsyncRead for LazyFile {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+
+    fn listed(path: &Path) -> Source {
+        let exact = ExactEntry::file("", path.to_owned(), &fs::metadata(path).unwrap());
+        exact.source.unwrap()
+    }
+
+    fn settle(source: &Source) {
+        while !source.is_settled() {
+            std::thread::yield_now();
+        }
+    }
+
+    /// Returns `None` on other file systems than ext4, some of which hide writes.
+    #[cfg(target_os = "linux")]
+    pub(in super::super) fn zeros_on_ext4(len: u64) -> Option<tempfile::NamedTempFile> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(len).unwrap();
+        settle(&listed(file.path()));
+        (rustix::fs::fstatfs(&file).unwrap().f_type == 0xef53).then_some(file)
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn read_for_a_cache_follows_a_write_that_has_begun() {
+        use std::os::unix::fs::FileExt;
+        const LEN: usize = 64 << 20;
+        let Some(file) = zeros_on_ext4(LEN as u64 + 4096) else {
+            return eprintln!("skipped without ext4");
+        };
+        let (before, mut last) = (listed(file.path()).stamp(), [0]);
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| file.as_file().write_at(&vec![1; LEN], 4096).unwrap());
+            while listed(file.path()).stamp() == before && !writer.is_finished() {
+                std::thread::yield_now();
+            }
+            let mut opened = listed(file.path()).open_for_cache().unwrap();
+            (file.as_file().read_exact_at(&mut last, LEN as u64)).unwrap();
+            assert_eq!(last, [1]);
+            opened.read_exact(&mut last).unwrap();
+            assert_eq!(last, [0], "the read starts in the hole");
+        });
+    }
 
     #[test]
     fn longer_file_is_replaced_only_if_it_is_new() {
@@ -291,11 +340,8 @@ mod tests {
         let path = dir.path().join("log");
         for is_new in [false, true] {
             fs::write(&path, "old").unwrap();
-            let exact = ExactEntry::file("log", path.clone(), &fs::metadata(&path).unwrap());
-            let mut source = exact.source.unwrap();
-            while !source.is_settled() {
-                std::thread::yield_now();
-            }
+            let mut source = listed(&path);
+            settle(&source);
             // ext4 gives the same inode to the next file.
             if is_new {
                 fs::remove_file(&path).unwrap();

@@ -292,7 +292,7 @@ impl CommandContext {
         args.keep_cache(&report);
         print_traffic(tree.bytes, &report);
         let (own, folder) = self.find_saved(&args.name, report.root).await?;
-        let repeats = own.incomplete && display.problems == 0;
+        let repeats = own.incomplete && !display.is_incomplete;
         if repeats && round < ROUNDS_MAX {
             eprintln!("saving again with a current list of the files");
             return Ok(None);
