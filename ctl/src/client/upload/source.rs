@@ -297,7 +297,7 @@ pub(super) mod tests {
         exact.source.unwrap()
     }
 
-    fn settle(source: &Source) {
+    fn wait_for_next_tick(source: &Source) {
         while !source.is_settled() {
             std::thread::yield_now();
         }
@@ -308,7 +308,7 @@ pub(super) mod tests {
     pub(in super::super) fn zeros_on_ext4(len: u64) -> Option<tempfile::NamedTempFile> {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(len).unwrap();
-        settle(&listed(file.path()));
+        wait_for_next_tick(&listed(file.path()));
         (rustix::fs::fstatfs(&file).unwrap().f_type == 0xef53).then_some(file)
     }
 
@@ -341,7 +341,7 @@ pub(super) mod tests {
         for is_new in [false, true] {
             fs::write(&path, "old").unwrap();
             let mut source = listed(&path);
-            settle(&source);
+            wait_for_next_tick(&source);
             // ext4 gives the same inode to the next file.
             if is_new {
                 fs::remove_file(&path).unwrap();
