@@ -95,7 +95,7 @@ impl Source {
     pub(super) fn open(&self, offset: u64) -> io::Result<Box<dyn Read + Send>> {
         Ok(match self {
             Self::File(path, ..) => {
-                let mut file = fs::File::open(path)?;
+                let mut file = open_after_writes(path)?;
                 if offset > 0 {
                     file.seek(SeekFrom::Start(offset))?;
                 }
@@ -110,9 +110,9 @@ impl Source {
         let Self::File(path, ..) = self else {
             return self.open(0);
         };
-        let file = fs::File::open(path)?;
+        let file = open_after_writes(path)?;
         #[cfg(target_os = "linux")]
-        expose_writes(&file)?;
+        start_writeback(&file)?;
         Ok(Box::new(file))
     }
 
@@ -166,22 +166,38 @@ impl Source {
     }
 }
 
-/// Makes each write either precede the next read or change the times, where the file system supports that.
+/// Opens a file. A long write changes the times only at its start, and a read could overtake it.
+fn open_after_writes(path: &Path) -> io::Result<fs::File> {
+    let file = fs::File::open(path)?;
+    // On ext4, this seek waits for a buffered write, unlike a read.
+    #[cfg(target_os = "linux")]
+    if let Ok(1..) = rustix::fs::seek(&file, rustix::fs::SeekFrom::Data(0)) {
+        (&file).rewind()?;
+    }
+    Ok(file)
+}
+
+/// Makes the next write through a memory map change the times. Only the first write to a clean page does that.
 ///
 /// This costs time for a file that has just been written, so uploads without a cache do without it.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "rustix lacks sync_file_range")]
-fn expose_writes(mut file: &fs::File) -> io::Result<()> {
+fn start_writeback(file: &fs::File) -> io::Result<()> {
     use std::os::fd::AsRawFd;
-    // A long write sets the times at its start. Unlike a read, this seek waits for its end.
-    if let Ok(1..) = rustix::fs::seek(file, rustix::fs::SeekFrom::Data(0)) {
-        file.rewind()?;
-    }
-    // A write through a memory map sets the times only if its page is clean.
+    // Without the wait, the kernel would skip the pages that it is writing.
     let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
     // SAFETY: The call takes no pointer, and the descriptor is open.
-    unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) };
-    Ok(())
+    if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0 {
+        return Ok(());
+    }
+    let error = io::Error::last_os_error();
+    match error.raw_os_error() {
+        // A program that opens the file later no longer gets this error.
+        Some(libc::EIO | libc::ENOSPC | libc::EDQUOT) => Err(io::Error::other(format!(
+            "the disk has not stored a write to it: {error}"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Returns whether a file system can give a file a new inode when the kernel loads it again.
@@ -280,7 +296,7 @@ impl AsyncRead for LazyFile {
         let this = self.get_mut();
         let file = match &mut this.file {
             Some(open) => open,
-            None => this.file.insert(fs::File::open(&this.path)?),
+            None => this.file.insert(open_after_writes(&this.path)?),
         };
         let read = file.read(out.initialize_unfilled_to(out.remaining().min(this.read_bytes)))?;
         out.advance(read);
@@ -314,7 +330,7 @@ pub(super) mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn read_for_a_cache_follows_a_write_that_has_begun() {
+    fn read_follows_a_write_that_has_begun() {
         use std::os::unix::fs::FileExt;
         const LEN: usize = 64 << 20;
         let Some(file) = zeros_on_ext4(LEN as u64 + 4096) else {
@@ -326,7 +342,7 @@ pub(super) mod tests {
             while listed(file.path()).stamp() == before && !writer.is_finished() {
                 std::thread::yield_now();
             }
-            let mut opened = listed(file.path()).open_for_cache().unwrap();
+            let mut opened = listed(file.path()).open(0).unwrap();
             (file.as_file().read_exact_at(&mut last, LEN as u64)).unwrap();
             assert_eq!(last, [1]);
             opened.read_exact(&mut last).unwrap();

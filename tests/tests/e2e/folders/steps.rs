@@ -283,7 +283,7 @@ fn add_and_deploy_name_files_that_change_after_the_listing() {
     });
 }
 
-/// Lets another run add a file and save it first.
+/// Lets another run change a file, add one, and save them first.
 #[test]
 fn overtaken_run_ends_no_version_and_saves_again() {
     run_test(async {
@@ -297,6 +297,7 @@ fn overtaken_run_ends_no_version_and_saves_again() {
         ]
         .map(|(keep, by)| ["folder", "save", keep, by, &data, "photos"]);
         let overtake = || {
+            write(peer, "data/old", "changed");
             write(peer, "data/new", "new");
             assert_eq!(peer.ctl(&other).0, 0);
         };
