@@ -368,10 +368,8 @@ fn version_whose_pin_has_no_space_for_an_origin_is_named() {
         let (new, text) = (&heir.peers[0], "x".repeat(12_270));
         let cid = saved["cid"].as_str().unwrap();
         run(new, 0, &format!("pin add --metadata k={text} {cid}"));
-        for command in ["restore --dry-run", "restore"] {
-            let failed = run(new, 2, &format!("{command} {origin} {copy}"));
-            assert!(failed.contains("no space for the origins"), "{failed}");
-        }
+        let failed = run(new, 2, &format!("restore {origin} {copy}"));
+        assert!(failed.contains("no space for the origins"), "{failed}");
     });
 }
 

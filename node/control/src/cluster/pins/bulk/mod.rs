@@ -382,7 +382,8 @@ impl BulkRun {
                 false => KnownPin::Unknown,
             };
             let is_skipped = self.skips(&change, &pin);
-            let restored = change.restored_cid().filter(|_| !line.origins.is_empty());
+            let takes_origins = !line.origins.is_empty() && !change.is_expired(self.now);
+            let restored = change.restored_cid().filter(|_| takes_origins);
             let mut result = match change {
                 change if is_skipped => self.add_names(change, &pin).await,
                 PinChange::RestoreClaims(saved) => Box::pin(self.restore(*saved, &pin)).await,

@@ -14,7 +14,7 @@ use ipfs_cluster_protocol::{
 };
 
 use super::{
-    BulkOptions, BulkRun, ChangeEffect, PinChange,
+    BulkRun, ChangeEffect, PinChange,
     compare::{KnownPin, has_expired, has_origins, origins_do_not_fit},
 };
 use crate::cluster::ClusterError;
@@ -86,22 +86,19 @@ impl BulkRun {
         cid: Cid,
         origins: Vec<String>,
     ) -> Result<(), ClusterError> {
-        let BulkOptions { if_absent, dry_run } = self.options;
-        // A dry run has not replaced the options that the check below would find.
-        if dry_run && !if_absent || !self.cluster.has_level(LEVEL_ORIGINS).await? {
+        if self.options.dry_run || !self.cluster.has_level(LEVEL_ORIGINS).await? {
             return Ok(());
         }
-        if !dry_run {
-            let request = ClaimRequest::Command(ClaimCommand::AddOrigins(cid, origins.clone()));
-            self.write(WriteRequest::Claim(request.into())).await?;
-            let written = LogIndex(self.last_index.load(Ordering::Relaxed));
-            self.cluster.wait_for_events(written).await;
-        }
+        let request = ClaimRequest::Command(ClaimCommand::AddOrigins(cid, origins.clone()));
+        self.write(WriteRequest::Claim(request.into())).await?;
+        // The options of another owner can take the space.
+        let written = LogIndex(self.last_index.load(Ordering::Relaxed));
+        self.cluster.wait_for_events(written).await;
         let pin = (self.cluster).read_state(move |state| query::pin_by_cid(state, &cid));
         let Some(Pin { mut spec, .. }) = pin.await? else {
             return Ok(());
         };
-        // The options of another owner can take the space.
+        // This peer may still lag.
         spec.prepend_origins(&origins);
         match has_origins(&spec, &origins) {
             true => Ok(()),
