@@ -267,14 +267,18 @@ impl<'a, 'e> Import<'a, 'e> {
         exact: &mut ExactEntry,
         attributes: Attributes,
     ) -> io::Result<(DagRoot, Option<FileProblem>)> {
-        let mut problem = None;
+        let (mut change, mut fault) = (None, None);
         loop {
+            // This costs time for a file that has just been written, so only uploads with a cache do it.
+            if let (Some(_), Some(source)) = (&self.found, &exact.source) {
+                fault = source.start_writeback().or(fault);
+            }
             let root = self.read(exact, attributes).await?;
             let has_changed = exact.source.as_mut().map_or(Ok(false), Source::refresh)?;
-            match (has_changed, &problem) {
-                (false, _) => return Ok((root, problem)),
-                (true, None) => problem = Some(FileProblem::Changed),
-                (true, Some(_)) => return Ok((root, Some(FileProblem::Changing))),
+            match (has_changed, &change) {
+                (false, _) => return Ok((root, fault.or(change))),
+                (true, None) => change = Some(FileProblem::Changed),
+                (true, Some(_)) => return Ok((root, fault.or(Some(FileProblem::Changing)))),
             }
         }
     }
@@ -290,10 +294,7 @@ impl<'a, 'e> Import<'a, 'e> {
         let mut opened = exact
             .source
             .as_ref()
-            .map(|source| match self.found {
-                Some(_) => source.open_for_cache(),
-                None => source.open(0),
-            })
+            .map(|source| source.open(0))
             .transpose()?;
         let expected = exact
             .source

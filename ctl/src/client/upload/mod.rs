@@ -117,6 +117,9 @@ pub enum FileProblem {
     /// Another or a shorter file has taken the place of the listed one, whose content may have moved.
     #[error("was replaced or truncated during the upload, which may lack its earlier content")]
     Replaced,
+    /// The local disk has failed a write to the file, for this reason. The upload has the bytes as they were read.
+    #[error("may be damaged, because its disk has failed a write: {0}")]
+    Unwritten(String),
 }
 
 impl FileProblem {

@@ -105,15 +105,32 @@ impl Source {
         })
     }
 
-    /// Opens a file whose stamp goes into a cache.
-    pub(super) fn open_for_cache(&self) -> io::Result<Box<dyn Read + Send>> {
+    /// Makes the next write through a memory map change the times. Only the first write to a clean page does that.
+    ///
+    /// Returns the error of an earlier write, which a program that opens the file later no longer gets.
+    #[cfg(target_os = "linux")]
+    #[expect(unsafe_code, reason = "rustix lacks sync_file_range")]
+    pub(super) fn start_writeback(&self) -> Option<FileProblem> {
+        use std::os::fd::AsRawFd;
         let Self::File(path, ..) = self else {
-            return self.open(0);
+            return None;
         };
-        let file = open_after_writes(path)?;
-        #[cfg(target_os = "linux")]
-        start_writeback(&file)?;
-        Ok(Box::new(file))
+        let file = fs::File::open(path).ok()?;
+        // Without the wait, the kernel would skip the pages that it is writing.
+        let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
+        // SAFETY: The call takes no pointer, and the descriptor is open.
+        let result = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) };
+        let error = (result != 0).then(io::Error::last_os_error)?;
+        matches!(
+            error.raw_os_error()?,
+            libc::EIO | libc::ENOSPC | libc::EDQUOT
+        )
+        .then(|| FileProblem::Unwritten(error.to_string()))
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn start_writeback(&self) -> Option<FileProblem> {
+        None
     }
 
     /// Returns whether any later write changes the stamp. A write within the same tick of the clock would not.
@@ -175,29 +192,6 @@ fn open_after_writes(path: &Path) -> io::Result<fs::File> {
         (&file).rewind()?;
     }
     Ok(file)
-}
-
-/// Makes the next write through a memory map change the times. Only the first write to a clean page does that.
-///
-/// This costs time for a file that has just been written, so uploads without a cache do without it.
-#[cfg(target_os = "linux")]
-#[expect(unsafe_code, reason = "rustix lacks sync_file_range")]
-fn start_writeback(file: &fs::File) -> io::Result<()> {
-    use std::os::fd::AsRawFd;
-    // Without the wait, the kernel would skip the pages that it is writing.
-    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
-    // SAFETY: The call takes no pointer, and the descriptor is open.
-    if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0 {
-        return Ok(());
-    }
-    let error = io::Error::last_os_error();
-    match error.raw_os_error() {
-        // A program that opens the file later no longer gets this error.
-        Some(libc::EIO | libc::ENOSPC | libc::EDQUOT) => Err(io::Error::other(format!(
-            "the disk has not stored a write to it: {error}"
-        ))),
-        _ => Ok(()),
-    }
 }
 
 /// Returns whether a file system can give a file a new inode when the kernel loads it again.

@@ -4,6 +4,7 @@
 //! one necessary step.
 
 use std::{
+    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -12,7 +13,7 @@ use std::{
 };
 
 use ipfs_cluster_ipfs::{
-    IpfsError, NodePinRequest, PinProgress,
+    IpfsError, NodePinRequest, PinProgress, connect_origins,
     copy::{DagPart, Origins},
     embedded::PinDepth,
     size::measure,
@@ -39,6 +40,9 @@ use super::{
 
 /// Interval between two checks whether a fetch without a block has to stop.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without a block after which a job connects to its origins again. It doubles each time.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
+const RECONNECT_INTERVAL_MAX: Duration = Duration::from_secs(20);
 
 /// Work on one pin.
 #[derive(Debug, Clone)]
@@ -218,7 +222,7 @@ async fn reconcile(
             context.pin_local(&job, spec, mode, observed).await
         }
         (Some(Action::Pin(mode)), Desired::Hold { spec, .. }) => {
-            Box::pin(context.pin_with_later_origins(job, spec, mode, observed)).await
+            context.pin(job, spec, mode, observed).await
         }
         (Some(Action::Unpin), _) => context.unpin(cid, report).await,
         (Some(Action::ReportRemoved), _) => context.report_removal(report).await,
@@ -325,13 +329,7 @@ impl JobContext {
         JobResult::BlocksMissing
     }
 
-    pub(super) async fn pin(
-        &self,
-        job: Job,
-        spec: &PinSpec,
-        mode: PinMode,
-        observed: Observed,
-    ) -> JobResult {
+    async fn pin(&self, job: Job, spec: &PinSpec, mode: PinMode, observed: Observed) -> JobResult {
         if observed == Observed::Unpinned
             && let Err(e) = self.owned_pins.insert(job.seq).await
         {
@@ -488,6 +486,20 @@ impl JobContext {
         if responded && matches!(self.parts.ipfs.pin_mode(cid).await, Ok(None)) {
             self.owned_pins.remove(seq);
         }
+    }
+
+    /// Connects to the origins of a pin, and again while no block arrives.
+    async fn stay_connected(&self, origins: &[String], received: &ReceivedContent) -> Infallible {
+        let mut interval = RECONNECT_INTERVAL;
+        while !origins.is_empty() {
+            let _connecting = connect_origins(&self.parts.ipfs, origins);
+            let mut before = None;
+            while before.replace(received.blocks()) != Some(received.blocks()) {
+                tokio::time::sleep(interval).await;
+            }
+            interval = RECONNECT_INTERVAL_MAX.min(interval * 2);
+        }
+        std::future::pending().await
     }
 
     /// Resolves when another pin needs the worker and no block arrived in time.

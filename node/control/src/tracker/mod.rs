@@ -22,7 +22,6 @@ mod base;
 mod failure_log;
 mod job;
 mod mutations;
-mod origins;
 mod overflow;
 mod owned_pins;
 mod queue;

@@ -39,14 +39,6 @@ impl ReceivedContent {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Resolves after an interval without a block.
-    pub(super) async fn wait_for_pause(&self, interval: Duration) {
-        let mut before = None;
-        while before.replace(self.blocks()) != Some(self.blocks()) {
-            tokio::time::sleep(interval).await;
-        }
-    }
-
     /// Records that a request has advanced to this number of blocks. A further walk raises the count, too, because
     /// uploads wait only while it grows.
     pub(super) fn advance(&self, blocks: u64) {
