@@ -4,7 +4,6 @@
 //! one necessary step.
 
 use std::{
-    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -13,7 +12,7 @@ use std::{
 };
 
 use ipfs_cluster_ipfs::{
-    IpfsError, NodePinRequest, PinProgress, connect_origins,
+    IpfsError, NodePinRequest, PinProgress,
     copy::{DagPart, Origins},
     embedded::PinDepth,
     size::measure,
@@ -40,9 +39,6 @@ use super::{
 
 /// Interval between two checks whether a fetch without a block has to stop.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time without a block after which a job connects to its origins again. It doubles each time.
-const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
-const RECONNECT_INTERVAL_MAX: Duration = Duration::from_secs(20);
 
 /// Work on one pin.
 #[derive(Debug, Clone)]
@@ -329,7 +325,13 @@ impl JobContext {
         JobResult::BlocksMissing
     }
 
-    async fn pin(&self, job: Job, spec: &PinSpec, mode: PinMode, observed: Observed) -> JobResult {
+    pub(super) async fn pin_once(
+        &self,
+        job: Job,
+        spec: &PinSpec,
+        mode: PinMode,
+        observed: Observed,
+    ) -> JobResult {
         if observed == Observed::Unpinned
             && let Err(e) = self.owned_pins.insert(job.seq).await
         {
@@ -486,20 +488,6 @@ impl JobContext {
         if responded && matches!(self.parts.ipfs.pin_mode(cid).await, Ok(None)) {
             self.owned_pins.remove(seq);
         }
-    }
-
-    /// Connects to the origins of a pin, and again while no block arrives.
-    async fn stay_connected(&self, origins: &[String], received: &ReceivedContent) -> Infallible {
-        let mut interval = RECONNECT_INTERVAL;
-        while !origins.is_empty() {
-            let _connecting = connect_origins(&self.parts.ipfs, origins);
-            let mut before = None;
-            while before.replace(received.blocks()) != Some(received.blocks()) {
-                tokio::time::sleep(interval).await;
-            }
-            interval = RECONNECT_INTERVAL_MAX.min(interval * 2);
-        }
-        std::future::pending().await
     }
 
     /// Resolves when another pin needs the worker and no block arrived in time.

@@ -22,6 +22,7 @@ mod base;
 mod failure_log;
 mod job;
 mod mutations;
+mod origins;
 mod overflow;
 mod owned_pins;
 mod queue;
