@@ -231,7 +231,7 @@ impl<'a, 'e> Import<'a, 'e> {
             .source
             .as_ref()
             .filter(|source| self.found.is_some() && source.is_settled());
-        let mut key = source.map(|source| self.keys.of_file(exact, source));
+        let key = source.map(|source| self.keys.of_file(exact, source));
         let (root, change) = match key.and_then(|key| self.known?.get(&key)) {
             Some(root) => {
                 self.skipped_bytes += source.map_or(0, Source::size);
@@ -245,9 +245,10 @@ impl<'a, 'e> Import<'a, 'e> {
                 Err(error) => return self.note(exact, error.into()).map(|()| None),
             },
         };
+        // After a failed write, the cache keeps the next version from the damaged bytes of the disk.
+        let key = key.filter(|_| change.is_none());
         if let Some(problem) = exact.source.as_ref().and_then(|it| it.problem(change)) {
             self.note(exact, problem)?;
-            key = None;
         }
         if let Some((found, key)) = self.found.as_mut().zip(key) {
             found.insert(key, &root);
@@ -267,18 +268,19 @@ impl<'a, 'e> Import<'a, 'e> {
         exact: &mut ExactEntry,
         attributes: Attributes,
     ) -> io::Result<(DagRoot, Option<FileProblem>)> {
-        let (mut change, mut fault) = (None, None);
+        let mut problem = None;
         loop {
             // This costs time for a file that has just been written, so only uploads with a cache do it.
-            if let (Some(_), Some(source)) = (&self.found, &exact.source) {
-                fault = source.start_writeback().or(fault);
+            #[cfg(target_os = "linux")]
+            if let (Some(_), Some(source)) = (&self.found, &mut exact.source) {
+                source.start_writeback();
             }
             let root = self.read(exact, attributes).await?;
             let has_changed = exact.source.as_mut().map_or(Ok(false), Source::refresh)?;
-            match (has_changed, &change) {
-                (false, _) => return Ok((root, fault.or(change))),
-                (true, None) => change = Some(FileProblem::Changed),
-                (true, Some(_)) => return Ok((root, fault.or(Some(FileProblem::Changing)))),
+            match (has_changed, &problem) {
+                (false, _) => return Ok((root, problem)),
+                (true, None) => problem = Some(FileProblem::Changed),
+                (true, Some(_)) => return Ok((root, Some(FileProblem::Changing))),
             }
         }
     }
@@ -460,6 +462,32 @@ mod tests {
                 pass.run(&mut entries, None).await.unwrap();
                 assert_eq!(pass.is_incomplete, is_rotated || text.is_empty());
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn file_with_a_failed_write_is_named_in_each_pass_and_cached() {
+        let (file, params) = (
+            tempfile::NamedTempFile::new().unwrap(),
+            AddParams::default(),
+        );
+        let meta = file.as_file().metadata().unwrap();
+        let mut entries = [ExactEntry::file("db", file.path().to_owned(), &meta)];
+        if let Some(Source::File(.., problem)) = &mut entries[0].source {
+            *problem = Some(FileProblem::Unwritten(String::new()));
+        }
+        let source = entries[0].source.clone().unwrap();
+        while !source.is_settled() {
+            yield_now().await;
+        }
+        for _ in 0..2 {
+            let mut ignore = |_| Ok(());
+            let events = Events::new(&mut ignore);
+            let mut pass = Import::new(&params, &events).unwrap();
+            pass.found = Some(FileCache::default());
+            pass.run(&mut entries, None).await.unwrap();
+            let key = pass.keys.of_file(&entries[0], &source);
+            assert!(pass.is_incomplete && pass.found.unwrap().get(&key).is_some());
         }
     }
 

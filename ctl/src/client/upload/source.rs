@@ -67,8 +67,8 @@ pub(super) fn unreadable(name: &str, error: &io::Error) -> Error {
 
 #[derive(Debug, Clone)]
 pub(crate) enum Source {
-    /// Path, latest stamp, and whether the listed content may have moved elsewhere.
-    File(PathBuf, Stamp, bool),
+    /// Path, latest stamp, and a problem that a later read would not notice again.
+    File(PathBuf, Stamp, Option<FileProblem>),
     /// Content, with a number that changes with it.
     Memory(Bytes, u64),
 }
@@ -107,30 +107,26 @@ impl Source {
 
     /// Makes the next write through a memory map change the times. Only the first write to a clean page does that.
     ///
-    /// Returns the error of an earlier write, which a program that opens the file later no longer gets.
+    /// Notes the error of an earlier write, which a program that opens the file later no longer gets.
     #[cfg(target_os = "linux")]
     #[expect(unsafe_code, reason = "rustix lacks sync_file_range")]
-    pub(super) fn start_writeback(&self) -> Option<FileProblem> {
+    pub(super) fn start_writeback(&mut self) {
         use std::os::fd::AsRawFd;
-        let Self::File(path, ..) = self else {
-            return None;
+        let Self::File(path, _, problem) = self else {
+            return;
         };
-        let file = fs::File::open(path).ok()?;
+        let Ok(file) = fs::File::open(path) else {
+            return;
+        };
         // Without the wait, the kernel would skip the pages that it is writing.
         let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
         // SAFETY: The call takes no pointer, and the descriptor is open.
         let result = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) };
-        let error = (result != 0).then(io::Error::last_os_error)?;
-        matches!(
-            error.raw_os_error()?,
-            libc::EIO | libc::ENOSPC | libc::EDQUOT
-        )
-        .then(|| FileProblem::Unwritten(error.to_string()))
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    pub(super) fn start_writeback(&self) -> Option<FileProblem> {
-        None
+        let error = io::Error::last_os_error();
+        if let (-1, Some(libc::EIO | libc::ENOSPC | libc::EDQUOT)) = (result, error.raw_os_error())
+        {
+            *problem = Some(FileProblem::Unwritten(error.to_string()));
+        }
     }
 
     /// Returns whether any later write changes the stamp. A write within the same tick of the clock would not.
@@ -159,14 +155,14 @@ impl Source {
     /// Returns the problem of a file after a read, given the change that the read has noticed.
     pub(super) fn problem(&self, change: Option<FileProblem>) -> Option<FileProblem> {
         match self {
-            Self::File(.., true) => Some(FileProblem::Replaced),
+            Self::File(.., Some(problem)) => Some(problem.clone()),
             _ => change,
         }
     }
 
     /// Takes the present stamp of a file. Returns whether it differs.
     pub(super) fn refresh(&mut self) -> io::Result<bool> {
-        let Self::File(path, stamp, is_replaced) = self else {
+        let Self::File(path, stamp, problem) = self else {
             return Ok(false);
         };
         let now = Stamp::of(&fs::metadata(&path)?);
@@ -176,9 +172,12 @@ impl Source {
             return Ok(false);
         }
         // A rotation can also copy and truncate a log, or give its inode to the new one.
-        *is_replaced |= now.inode != before.inode
+        if now.inode != before.inode
             || now.size < before.size
-            || creation_time(path).is_some_and(|created| created > before.times[1]);
+            || creation_time(path).is_some_and(|created| created > before.times[1])
+        {
+            problem.get_or_insert(FileProblem::Replaced);
+        }
         Ok(true)
     }
 }
@@ -229,7 +228,7 @@ impl ExactEntry {
     pub fn file(name: &str, path: PathBuf, meta: &fs::Metadata) -> Self {
         let content = EntryContent::File(Box::pin(LazyFile::new(path.clone(), meta.len())));
         Self {
-            source: Some(Source::File(path, Stamp::of(meta), false)),
+            source: Some(Source::File(path, Stamp::of(meta), None)),
             ..UploadEntry {
                 content,
                 ..UploadEntry::bytes(name, "")

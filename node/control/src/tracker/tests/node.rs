@@ -28,7 +28,7 @@ struct World {
     /// Time of each search for a root, if the node searches ahead.
     search_time: Option<Duration>,
     pins: BTreeMap<Cid, PinMode>,
-    /// CIDs without available blocks.
+    /// CIDs without available blocks, apart from those of `slow`.
     dead: BTreeSet<Cid>,
     /// CIDs of which the node has all blocks.
     local: BTreeSet<Cid>,
@@ -180,14 +180,14 @@ impl Node {
         if refused {
             return Err(IpfsError::Rejected("no".into()));
         }
-        if dead {
-            tokio::time::sleep(STALL).await;
-            return Err(IpfsError::Stalled(STALL));
-        }
         for blocks in 1..=slow.as_secs() {
             let bytes = blocks * 1000;
             progress(PinProgress { blocks, bytes });
             tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        if dead {
+            tokio::time::sleep(STALL).await;
+            return Err(IpfsError::Stalled(STALL));
         }
         self.up()?;
         let mut world = self.0.lock();
