@@ -379,7 +379,11 @@ fn fetch_that_lacks_some_blocks_takes_a_new_origin() {
         })
         .await;
         let origin = format!("--origin http://127.0.0.1:{port}");
-        run(new, 0, &format!("import --wait {origin} {list}"));
+        run(
+            new,
+            0,
+            &format!("import --wait --wait-timeout 2m {origin} {list}"),
+        );
         assert_eq!(run(new, 0, &format!("cat {cid}/file")), "text");
     });
 }

@@ -20,11 +20,14 @@ use super::{
 /// Time without a block after which a job connects to its origins again. It doubles each time.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 const RECONNECT_INTERVAL_MAX: Duration = Duration::from_secs(20);
+/// Interval at which a fetch without a source looks for new origins.
+const NEW_ORIGIN_INTERVAL: Duration = Duration::from_secs(5);
 
 impl JobContext {
     /// Fetches and pins the content. A fetch without a source starts again if the operator adds an origin.
     ///
-    /// Kubo does not tell that it lacks a source. Its request stays, and keeps its garbage collection from the blocks.
+    /// Kubo does not tell that it lacks a source. A pause is no reason to end its request, which keeps its garbage
+    /// collection from the blocks.
     pub(super) async fn pin(
         &self,
         job: Job,
@@ -47,7 +50,7 @@ impl JobContext {
         let (seq, member_no) = (job.seq, job.member_no);
         let read = move |state: &dyn StateRead| WantedPin::read(state, member_no, seq);
         loop {
-            sleep(RECONNECT_INTERVAL).await;
+            sleep(NEW_ORIGIN_INTERVAL).await;
             if self.parts.ipfs.time_without_source(&used.cid).is_some()
                 && let Ok(mut wanted) = self.parts.state.read(read).await
                 && let Desired::Hold { spec, .. } = &mut wanted.desired

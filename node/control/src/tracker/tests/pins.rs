@@ -221,7 +221,7 @@ async fn origin_is_dialed_again_only_while_no_block_arrives() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn fetch_takes_a_new_origin_when_its_blocks_end() {
+async fn new_origin_ends_no_request_to_a_node_that_may_have_a_source() {
     let (mut peer, arrivals) = (Peer::start().await, Duration::from_secs(30));
     peer.node.set_slow(cid(1), arrivals);
     peer.node.set_dead(cid(1));
@@ -230,13 +230,10 @@ async fn fetch_takes_a_new_origin_when_its_blocks_end() {
     let mut spec = PinSpec::new(cid(1), Replication::new(1, 1).unwrap());
     spec.origins = vec![format!("/ip4/127.0.0.1/tcp/1/p2p/{}", member(3))];
     peer.pin_as(spec, IfRev::Any).await;
-    // The clock is paused. The first request has not failed after these times.
-    for (time, fetches) in [(arrivals / 2, 1), (arrivals, 2), (arrivals, 2)] {
-        tokio::time::sleep(time).await;
-        assert_eq!(peer.node.fetches(cid(1)), fetches);
-        assert_eq!(peer.node.dials() > 0, fetches > 1);
-        assert_eq!(peer.phase(1).await, Some(PinPhase::Pinning));
-    }
+    // The blocks have ended, but the request has not failed yet.
+    tokio::time::sleep(arrivals * 3).await;
+    assert_eq!(peer.node.fetches(cid(1)), 1);
+    assert_eq!(peer.phase(1).await, Some(PinPhase::Pinning));
 }
 
 #[tokio::test(start_paused = true)]
