@@ -26,8 +26,8 @@ const NEW_ORIGIN_INTERVAL: Duration = Duration::from_secs(5);
 impl JobContext {
     /// Fetches and pins the content. A fetch without a source starts again if the operator adds an origin.
     ///
-    /// Kubo does not tell that it lacks a source. A pause is no reason to end its request, which keeps its garbage
-    /// collection from the blocks.
+    /// Kubo does not tell that it lacks a source. Its request continues during a pause, because it keeps Kubo's
+    /// garbage collection from the blocks.
     pub(super) async fn pin(
         &self,
         job: Job,
