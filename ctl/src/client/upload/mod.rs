@@ -118,7 +118,9 @@ pub enum FileProblem {
     #[error("was replaced or truncated during the upload, which may lack its earlier content")]
     Replaced,
     /// The local disk has failed a write to the file, for this reason. The upload has the bytes as they were read.
-    #[error("may be damaged, because its disk has failed a write: {0}")]
+    #[error(
+        "may be damaged, because its disk has failed a write: {0}; this version may have its last good copy, so keep it with `folder set --keep all NAME`"
+    )]
     Unwritten(String),
 }
 
