@@ -239,6 +239,8 @@ pub async fn with_copy<F: Future<Output = Result<(), IpfsError>>>(
 pub struct Origins {
     own: Option<Arc<PinOrigins>>,
     copied: Option<GatewaySource>,
+    /// Only one of several requests copies at a time.
+    copying: tokio::sync::Mutex<()>,
 }
 
 impl Origins {
@@ -251,6 +253,7 @@ impl Origins {
         let own = node.use_origins(root, origins);
         Self {
             copied: own.is_none().then(|| gateways.source(origins)).flatten(),
+            copying: tokio::sync::Mutex::default(),
             own,
         }
     }
@@ -264,7 +267,7 @@ impl Origins {
         progress: impl FnMut(PinProgress),
         is_final: impl Fn(&IpfsError) -> bool,
     ) -> Result<(), IpfsError> {
-        let Some(gateways) = &self.copied else {
+        let (Some(gateways), Ok(_only)) = (&self.copied, self.copying.try_lock()) else {
             return request().await;
         };
         let has_ended = &AtomicBool::new(false);
@@ -422,6 +425,7 @@ mod tests {
             true => Origins {
                 own: None,
                 copied: gateways.source(&addresses),
+                copying: tokio::sync::Mutex::default(),
             },
             false => Origins::new(&*node, &gateways, root, &addresses),
         };

@@ -579,6 +579,11 @@ const TESTS: &[(&str, &str, fn())] = &[
         origins::both_nodes_fetch_from_gateway,
     ),
     (
+        "origin_reaches_running_fetch_of_both_nodes",
+        KUBO,
+        origins::fetch_with_some_blocks_takes_a_new_origin,
+    ),
+    (
         "origin_of_second_import_replaces_wrong_bytes",
         KUBO,
         origins::new_origin_replaces_wrong_bytes,

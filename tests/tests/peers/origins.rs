@@ -1,9 +1,11 @@
 //! Pins content that only the gateway of a Kubo node offers.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::Duration};
 
-use ipfs_cluster_tests::{Cluster, Peer, Setup, random_bytes, run_test, server::Server};
-use serde_json::json;
+use ipfs_cluster_tests::{
+    Cluster, Peer, Setup, http, random_bytes, run_test, server::Server, wait_until,
+};
+use serde_json::{Value, json};
 
 use crate::{kubo::KuboDaemon, read};
 
@@ -47,7 +49,7 @@ pub(crate) fn both_nodes_fetch_from_gateway() {
                 assert!(read(&own.client(), cid.parse().unwrap()).await == bytes);
             }
 
-            // A new origin ends a search that would last for minutes.
+            // Without the new origin, the search would last for minutes.
             let (cid, _) = add_file(&old, &peer.dir, &[]);
             ctl(peer, &["pin", "add", &cid]);
             peer.wait_for_ctl(&["status", &cid], "PINNING").await;
@@ -96,5 +98,44 @@ pub(crate) fn new_origin_replaces_wrong_bytes() {
         ctl(peer, &["import", "--origin", &url, list]);
         peer.wait_for_ctl(&["status", &cid], "PINNED").await;
         assert_content(peer, &cid, &bytes);
+    });
+}
+
+pub(crate) fn fetch_with_some_blocks_takes_a_new_origin() {
+    run_test(async {
+        let (old, own) = (KuboDaemon::offline(), KuboDaemon::isolated());
+        let url = format!("http://127.0.0.1:{}", old.gateway_port());
+        let address = format!("/ip4/127.0.0.1/tcp/{}", own.api_port());
+        for setup in [
+            Setup::with_peers(1).with_ipfs_node(0, &address),
+            Setup::with_peers(1),
+        ] {
+            // No fetch ends by itself.
+            let setup = setup
+                .with_env("CLUSTER_IPFSHTTP_PINTIMEOUT", "1h")
+                .with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "1h");
+            let cluster = Cluster::start(setup).await;
+            let peer = &cluster.peers[0];
+            let (cid, bytes) = add_file(&old, &peer.dir, &[]);
+            let path = format!("/ipfs/{cid}?format=car&dag-scope=block");
+            let root = http::send(old.gateway_port(), "GET", &path, "", b"").await;
+            let car = peer.dir.join("root.car");
+            fs::write(&car, root.unwrap().body).unwrap();
+            ctl(
+                peer,
+                &["add", "--format=car", "--no-pin", car.to_str().unwrap()],
+            );
+            ctl(peer, &["pin", "add", "--no-status", &cid]);
+            wait_until("the root block", Duration::from_secs(60), || async {
+                let pin = ctl(peer, &["--json", "pin", "explain", &cid]);
+                let pin: Value = serde_json::from_str(&pin).unwrap();
+                let blocks = pin["peers"][0]["blocks"].as_u64();
+                blocks.filter(|blocks| *blocks > 0).ok_or(pin)
+            })
+            .await;
+            ctl(peer, &["pin", "add", "--origin", &url, &cid]);
+            peer.wait_for_ctl(&["status", &cid], "PINNED").await;
+            assert_content(peer, &cid, &bytes);
+        }
     });
 }

@@ -12,10 +12,7 @@ use std::{
 };
 
 use ipfs_cluster_ipfs::{
-    IpfsError, NodePinRequest, PinProgress,
-    copy::{DagPart, Origins},
-    embedded::PinDepth,
-    size::measure,
+    IpfsError, NodePinRequest, PinProgress, copy::DagPart, embedded::PinDepth, size::measure,
 };
 use ipfs_cluster_protocol::{
     api::failure::PinFailure,
@@ -31,6 +28,7 @@ use tokio::time::Instant;
 use super::{
     JobContext, MeasuredSize, RemovalReport,
     admission::Rivals,
+    origins::LatestOrigins,
     queue::{FIRST_BLOCK_TIMEOUT_MAX, Priority, first_block_timeout},
     received::ReceivedContent,
     tenant_pins::WantedPin,
@@ -325,13 +323,8 @@ impl JobContext {
         JobResult::BlocksMissing
     }
 
-    pub(super) async fn pin_once(
-        &self,
-        job: Job,
-        spec: &PinSpec,
-        mode: PinMode,
-        observed: Observed,
-    ) -> JobResult {
+    /// Fetches and pins the content.
+    async fn pin(&self, job: Job, spec: &PinSpec, mode: PinMode, observed: Observed) -> JobResult {
         if observed == Observed::Unpinned
             && let Err(e) = self.owned_pins.insert(job.seq).await
         {
@@ -340,7 +333,7 @@ impl JobContext {
         self.show_attempt(job.seq, PinPhase::Pinning);
         job.received.fetches.store(true, Ordering::Relaxed);
         let ipfs = &self.parts.ipfs;
-        let origins = Origins::new(&**ipfs, &self.gateways, spec.cid, &spec.origins);
+        let origins = LatestOrigins::new(self.open_origins(spec));
         let pinned = self.fetch_and_copy(&job, spec, mode, &origins);
         self.counters.started.fetch_add(1, Ordering::Relaxed);
         let started = Instant::now();
@@ -352,7 +345,7 @@ impl JobContext {
         };
         let result = tokio::select! {
             biased;
-            never = self.stay_connected(&spec.origins, &job.received) => match never {},
+            never = self.follow_origins(&job, spec, &origins) => match never {},
             result = pinned => result,
             denied = ipfs.denylist().wait_until_denied(&spec.cid) => Err(denied),
             _ = self.wait_for_rivals(&job) => stalled(),
@@ -385,7 +378,7 @@ impl JobContext {
             true => PinPhase::PinQueued,
             false => PinPhase::PinError,
         };
-        self.fetch_failed(phase, spec, &e, origins.last_error())
+        self.fetch_failed(phase, spec, &e, origins.lock().last_error())
     }
 
     /// Returns the failure of a fetch, with the last error of its origins. If no block has arrived,
@@ -425,7 +418,7 @@ impl JobContext {
         job: &Job,
         spec: &PinSpec,
         mode: PinMode,
-        origins: &Origins,
+        origins: &LatestOrigins,
     ) -> Result<(), IpfsError> {
         let depth = PinDepth::new(mode, spec.pin_type == PinType::Shard);
         let mut part = DagPart::new(spec.cid, depth);
@@ -434,14 +427,15 @@ impl JobContext {
             self.counters.steps.fetch_add(1, Ordering::Relaxed);
             job.received.advance(done.blocks);
         };
-        let request = |is_repeated| self.fetch(job, spec, mode, is_repeated);
-        let is_pinned = || self.parts.ipfs.has_copy(spec.cid, mode);
-        let fetch = || job.received.repeating(request, is_pinned);
-        origins
-            .pin(&*self.parts.ipfs, part, fetch, report, |e| {
-                failure_of(e).is_above_limit()
-            })
-            .await
+        let ipfs = &*self.parts.ipfs;
+        let request = |is_repeated| async move {
+            let origins = origins.lock().clone();
+            let fetch = || self.fetch(job, spec, mode, is_repeated);
+            let is_final = |e: &IpfsError| failure_of(e).is_above_limit();
+            origins.pin(ipfs, part, fetch, report, is_final).await
+        };
+        let is_pinned = || ipfs.has_copy(spec.cid, mode);
+        job.received.repeating(request, is_pinned).await
     }
 
     /// Fetches and pins the content, unless the content exceeds its limit.

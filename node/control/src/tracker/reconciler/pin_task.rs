@@ -1,6 +1,9 @@
 //! Work of the tracker on a single pin: updates the status table, and schedules or ends jobs.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use ipfs_cluster_protocol::{
     api::failure::PinFailure,
@@ -228,21 +231,29 @@ impl Reconciler {
                 let failures = self.tasks.get(&seq).map_or(1, |task| task.failures);
                 self.schedule_retry(seq, failures);
             }
-        } else if matches!(trigger, Trigger::Changed(_))
-            && (self.is_waiting(seq)
-                || ((needs_size || !spec.origins.is_empty()) && self.is_searching(seq)))
-        {
+        } else if matches!(trigger, Trigger::Changed(_)) {
             // A change ends the delay of a retry, and may have added an origin.
-            self.schedule(seq, goal, kind, PinPhase::PinQueued);
+            let may_have_origins = needs_size || !spec.origins.is_empty();
+            if self.is_waiting(seq) || may_have_origins && self.is_searching(seq) {
+                self.schedule(seq, goal, kind, PinPhase::PinQueued);
+            } else if may_have_origins
+                && let Some(received) = self.tasks.get(&seq).and_then(|t| t.received.as_ref())
+            {
+                received.pin_changes.notify_one();
+            }
         }
     }
 
-    /// Returns whether a job fetches a pin and has not received a block.
+    /// Returns whether a job has to fetch a pin, and has not yet asked the node for it.
+    ///
+    /// Even a request without progress may keep the garbage collection of Kubo from blocks.
     fn is_searching(&self, seq: PinSeq) -> bool {
         self.tasks.get(&seq).is_some_and(|task| {
             let fetches = |job: &RunningJob| job.priority != Priority::Local;
+            let has_asked =
+                |r: &Arc<ReceivedContent>| r.fetches.load(Ordering::Relaxed) || r.blocks() > 0;
             task.running.as_ref().is_some_and(fetches)
-                && task.received.as_ref().is_none_or(|r| r.blocks() == 0)
+                && !task.received.as_ref().is_some_and(has_asked)
         })
     }
 
