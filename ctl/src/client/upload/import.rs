@@ -58,6 +58,8 @@ pub(super) struct Import<'a, 'e> {
     pub(super) allocations: Vec<PeerId>,
     /// Files that the pass neither reads nor offers.
     pub(super) known: Option<&'a FileCache>,
+    /// Files with which the pass compares those that it reads.
+    pub(super) earlier: Option<&'a FileCache>,
     /// Files of the pass, if it is for a folder. Only such a pass leaves out unreadable files.
     pub(super) found: Option<FileCache>,
     pub(super) is_incomplete: bool,
@@ -81,6 +83,7 @@ impl<'a, 'e> Import<'a, 'e> {
             events,
             allocations: Vec::new(),
             known: None,
+            earlier: None,
             found: None,
             is_incomplete: false,
             read_bytes: 0,
@@ -232,22 +235,34 @@ impl<'a, 'e> Import<'a, 'e> {
             .as_ref()
             .filter(|source| self.found.is_some() && source.is_settled());
         let key = source.map(|source| self.keys.of_file(exact, source));
-        let (root, change) = match key.and_then(|key| self.known?.get(&key)) {
+        let expected = key.and_then(|key| self.earlier?.expected(&key));
+        let (root, mut change) = match key.and_then(|key| self.known?.get(&key)) {
             Some(root) => {
                 self.skipped_bytes += source.map_or(0, Source::size);
                 (root, None)
             }
-            None => match self.read_stable(exact, attributes).await {
-                Ok(read) => read,
-                Err(error) if self.found.is_none() => {
-                    return Err(unreadable(&exact.entry.name, &error));
+            None => {
+                if let (Some(found), Some(key), Some(root)) = (&mut self.found, key, &expected) {
+                    found.expect(&key, root);
                 }
-                Err(error) => return self.note(exact, error.into()).map(|()| None),
-            },
+                match self.read_stable(exact, attributes).await {
+                    Ok(read) => read,
+                    Err(error) if self.found.is_none() => {
+                        return Err(unreadable(&exact.entry.name, &error));
+                    }
+                    Err(error) => return self.note(exact, error.into()).map(|()| None),
+                }
+            }
         };
+        let source = exact.source.as_ref();
+        if expected.is_some_and(|expected| expected.cid != root.cid)
+            && source.is_some_and(Source::has_reliable_stamp)
+        {
+            change.get_or_insert(FileProblem::Differs);
+        }
         // After a failed write, the cache keeps the next version from the damaged bytes of the disk.
         let key = key.filter(|_| change.is_none());
-        if let Some(problem) = exact.source.as_ref().and_then(|it| it.problem(change)) {
+        if let Some(problem) = source.and_then(|source| source.problem(change)) {
             self.note(exact, problem)?;
         }
         if let Some((found, key)) = self.found.as_mut().zip(key) {
@@ -488,6 +503,54 @@ mod tests {
             pass.run(&mut entries, None).await.unwrap();
             let key = pass.keys.of_file(&entries[0], &source);
             assert!(pass.is_incomplete && pass.found.unwrap().get(&key).is_some());
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn file_that_differs_with_the_same_stamp_is_named_until_it_is_touched() {
+        let Some(file) = super::super::source::tests::zeros_on_ext4(4096) else {
+            return eprintln!("skipped without ext4");
+        };
+        let params = AddParams::default();
+        let listed = || {
+            let meta = file.as_file().metadata().unwrap();
+            [ExactEntry::file("db", file.path().to_owned(), &meta)]
+        };
+        // The file had the content of a link when its disk was good.
+        let (mut cache, [exact]) = (FileCache::default(), listed());
+        let options = params.import_options().unwrap();
+        let good = symlink(
+            b"good",
+            &options.cid_options,
+            Attributes::default(),
+            &mut vec![],
+        );
+        let keys = Keys::new(&options, &params.tuning);
+        cache.insert(keys.of_file(&exact, exact.source.as_ref().unwrap()), &good);
+        for (step, expected) in [
+            ("cached", (0, false)),
+            ("read all", (4096, true)),
+            ("next", (4096, true)),
+            ("touched", (4096, false)),
+            ("read all", (4096, false)),
+            ("next", (0, false)),
+        ] {
+            if step == "touched" {
+                (file.as_file().set_modified(std::time::SystemTime::now())).unwrap();
+            }
+            let mut entries = listed();
+            while !entries[0].source.as_ref().unwrap().is_settled() {
+                yield_now().await;
+            }
+            let mut ignore = |_| Ok(());
+            let events = Events::new(&mut ignore);
+            let mut pass = Import::new(&params, &events).unwrap();
+            (pass.earlier, pass.found) = (Some(&cache), Some(FileCache::default()));
+            pass.known = pass.earlier.filter(|_| step != "read all");
+            pass.run(&mut entries, None).await.unwrap();
+            assert_eq!((pass.read_bytes, pass.is_incomplete), expected, "{step}");
+            cache = FileCache::from_bytes(&pass.found.unwrap().to_bytes()).unwrap();
         }
     }
 

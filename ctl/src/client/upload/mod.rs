@@ -76,6 +76,8 @@ pub struct UploadJob {
     pub goal: UploadGoal,
     /// Result of the previous upload of a folder. Without it, all files are read, and the peers hash their blocks.
     pub cache: FileCache,
+    /// Whether the upload acts as without a cache, and uses it only to find [files that differ](FileProblem::Differs).
+    pub read_all: bool,
 }
 
 /// Progress of an upload.
@@ -122,6 +124,11 @@ pub enum FileProblem {
         "may be damaged, because its disk has failed a write: {0}; this version may have its last good copy, so keep it with `folder set --keep all NAME`"
     )]
     Unwritten(String),
+    /// The file has other bytes than the cache expects for its size, times and inode. The upload has the new ones.
+    #[error(
+        "differs from an earlier version although its size and times are the same, so its disk may be damaged; get it from that version, or accept it with `touch`"
+    )]
+    Differs,
 }
 
 impl FileProblem {
@@ -251,6 +258,7 @@ impl UploadJob {
             params,
             goal,
             cache: FileCache::default(),
+            read_all: false,
         }
     }
 
@@ -383,12 +391,13 @@ impl Client {
     ) -> Result<Option<UploadReport>, Error> {
         let (mut key, is_folder) = (job.key(), job.is_folder());
         let mut attempts = Attempts::new(job.bytes());
-        let (mut known, mut open, mut resume) = (Some(&job.cache), None, true);
+        let earlier = is_folder.then_some(&job.cache);
+        let (mut known, mut open, mut resume) = (earlier.filter(|_| !job.read_all), None, true);
         let (mut read_bytes, sent_bytes) = (0, &AtomicU64::new(0));
         loop {
             let (passes, path) = (attempts.begin(), format!("/uploads?{}", job.query()));
             let mut import = Import::new(&job.params, events)?;
-            import.known = known.filter(|_| is_folder);
+            (import.known, import.earlier) = (known, earlier);
             import.found = is_folder.then(FileCache::default);
             let mut start = import.describe(&job.entries);
             (start.key, start.resume) = (key, resume);

@@ -152,6 +152,13 @@ impl Source {
             .is_ok_and(|now| now.as_nanos().cast_signed() > changed + tick)
     }
 
+    /// Returns whether no program can change the file and keep its stamp.
+    pub(super) fn has_reliable_stamp(&self) -> bool {
+        /// ext4, XFS and Btrfs.
+        const TYPES: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
+        matches!(self, Self::File(path, ..) if is_on(path, &TYPES))
+    }
+
     /// Returns the problem of a file after a read, given the change that the read has noticed.
     pub(super) fn problem(&self, change: Option<FileProblem>) -> Option<FileProblem> {
         match self {
@@ -194,15 +201,20 @@ fn open_after_writes(path: &Path) -> io::Result<fs::File> {
 }
 
 /// Returns whether a file system can give a file a new inode when the kernel loads it again.
-#[cfg(target_os = "linux")]
 fn renumbers(path: &Path) -> bool {
     /// FUSE, FAT, exFAT and two of SMB.
     const TYPES: [u32; 5] = [0x6573_5546, 0x4d44, 0x2011_bab0, 0xff53_4d42, 0xfe53_4d42];
-    rustix::fs::statfs(path).is_ok_and(|system| TYPES.contains(&(system.f_type as u32)))
+    is_on(path, &TYPES)
+}
+
+/// Returns whether a path is on a file system of one of these types.
+#[cfg(target_os = "linux")]
+fn is_on(path: &Path, types: &[u32]) -> bool {
+    rustix::fs::statfs(path).is_ok_and(|system| types.contains(&(system.f_type as u32)))
 }
 
 #[cfg(not(target_os = "linux"))]
-fn renumbers(_: &Path) -> bool {
+fn is_on(_: &Path, _: &[u32]) -> bool {
     false
 }
 

@@ -157,7 +157,7 @@ impl SaveArgs {
     }
 
     fn read_cache(&self, folder: Option<&FolderInfo>) -> Option<FileCache> {
-        let base = target_root(&folder.filter(|_| !self.read_all)?.newest.target)?;
+        let base = target_root(&folder?.newest.target)?;
         let path = self.cache_directory().ok()?.join(base.to_string());
         FileCache::from_bytes(&fs::read(path).ok()?)
     }
@@ -277,6 +277,7 @@ impl CommandContext {
         );
         let expiry = Expiry::new(self, before.as_ref(), retention).await?;
         job.cache = args.read_cache(before.as_ref()).unwrap_or_default();
+        job.read_all = args.read_all;
         let mut show = |event| match event {
             // An incomplete version ends no other one.
             UploadEvent::Pinning { is_incomplete, .. } if is_incomplete || lacks_files => Ok(()),

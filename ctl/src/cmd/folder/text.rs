@@ -81,7 +81,7 @@ pub(super) fn describe_versions(folder: &FolderInfo) -> String {
 pub(in crate::cmd) fn warn_if_incomplete(name: &str, version: VersionInfo) -> VersionInfo {
     if version.incomplete {
         eprintln!(
-            "warning: {name}@{} is incomplete: files were unreadable or changing, or two runs overlapped; see `ipfs-cluster-ctl folder history {name}`",
+            "warning: {name}@{} is incomplete: files were unreadable, changing or possibly damaged, or two runs overlapped; see `ipfs-cluster-ctl folder history {name}`",
             version.number
         );
     }

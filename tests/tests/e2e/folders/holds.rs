@@ -1,9 +1,12 @@
 //! Versions that the retention must not end.
 
-use std::fs;
+use std::{fs, process::Command, time::SystemTime};
 
-use ipfs_cluster_tests::{Cluster, Setup};
+use ipfs_cluster_protocol::id::Cid;
+use ipfs_cluster_tests::{Cluster, Setup, tenants::start_with_login};
+use sha2::{Digest, Sha256};
 
+use super::{save, save_until_cached, write};
 use crate::{owners::run, run_test};
 
 #[test]
@@ -101,5 +104,49 @@ fn version_without_a_pin_pushes_out_no_other() {
         // The count has passed the version.
         assert!(!save("", "5").contains("has no pin"));
         assert_eq!(numbers(), [3, 4, 5]);
+    });
+}
+
+/// The test cannot damage a disk, so it lets the cache expect other content.
+#[test]
+fn file_that_differs_with_the_same_times_keeps_all_versions() {
+    run_test(async {
+        let (cluster, user) = start_with_login(Setup::with_peers(1)).await;
+        let peer = &cluster.peers[0];
+        let mut system = Command::new("stat");
+        let system = system.args(["-f", "-c", "%t"]).arg(&peer.dir).output();
+        if system.unwrap().stdout != b"ef53\n" {
+            return eprintln!("skipped without ext4");
+        }
+        let hash = |content: &str| {
+            write(peer, "data/db", content);
+            let cid = user.ctl(peer, "add -Q --only-hash data/db");
+            cid.trim().parse::<Cid>().unwrap().to_bytes()
+        };
+        let (good, bad) = (hash("good"), hash("damaged"));
+        let saved = save_until_cached(&user, peer, "--keep 1 ").await;
+        let caches = fs::read_dir(peer.dir.join("cache/ipfs-cluster/folders")).unwrap();
+        let cache = caches.last().unwrap().unwrap().path();
+        let cache = cache.join(saved["cid"].as_str().unwrap());
+        let mut bytes = fs::read(&cache).unwrap();
+        bytes.truncate(bytes.len() - 32);
+        let at = bytes.windows(bad.len()).position(|cid| cid == bad).unwrap();
+        bytes[at..at + bad.len()].copy_from_slice(&good);
+        bytes.extend(Sha256::digest([b"file cache 1", &bytes[..]].concat()));
+        fs::write(cache, bytes).unwrap();
+
+        for (number, flag) in [(2, "--read-all "), (3, "")] {
+            write(peer, "data/log", number.to_string());
+            let (code, printed) = user.run(peer, &format!("folder save {flag}data photos"));
+            assert!(
+                code == 4
+                    && printed.contains("data/db differs from an earlier version")
+                    && printed.contains(&format!("photos has {number} versions")),
+                "{printed}"
+            );
+        }
+        let file = fs::File::open(peer.dir.join("data/db")).unwrap();
+        file.set_modified(SystemTime::now()).unwrap();
+        assert_eq!(save(&user, peer, "")["incomplete"], false);
     });
 }
