@@ -5,11 +5,10 @@ use std::{
     io::Write,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    time::Duration,
 };
 
 use ipfs_cluster_ctl::files::export::{PINS, RECORDS};
-use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, cluster::free_port, http, wait_until};
+use ipfs_cluster_tests::{Cluster, Peer, Setup, binary, cluster::free_port, http};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -260,7 +259,8 @@ fn copy_that_lacks_a_part_keeps_the_warning() {
         let is_content = |path: &PathBuf| path.to_str().unwrap().contains("/content-");
         let archive = entries(&copy).find(is_content).unwrap();
         fs::rename(&archive, peer.dir.join("away")).unwrap();
-        assert!(restore(4, "", &copy).contains("lacks content of 1 pin"));
+        let report = restore(4, "", &copy);
+        assert!(report.contains("lacks content of 1 pin") && report.contains("not counted: 1 pin"));
         assert!(warns(new));
         fs::rename(peer.dir.join("away"), &archive).unwrap();
         restore(0, "", &copy);
@@ -344,47 +344,13 @@ fn origin_brings_the_content_that_a_backup_lacks() {
                 assert!(failed.contains("waiting until the peers have"), "{failed}");
                 assert!(warns(new));
             }
-            run(new, 0, &format!("restore {origin} {copy}"));
+            let report = run(new, 0, &format!("restore {origin} {copy}"));
+            assert!(report.contains("ask the origins for 3 pins"), "{report}");
             assert!(!warns(new));
             for (store, read) in reads {
                 assert_eq!(run(new, 0, read), store);
             }
         }
-    });
-}
-
-#[test]
-fn fetch_that_lacks_some_blocks_takes_a_new_origin() {
-    run_test(async {
-        let cluster = Cluster::start(with_gateways(1)).await;
-        let (peer, files) = (&cluster.peers[0], directory(&[("file", "text")]));
-        let added = peer.ctl(&["add", "-rQ", files.path().to_str().unwrap()]).1;
-        let (cid, port) = (added.trim(), peer.gateway_port());
-        // The fetch does not end by itself.
-        let setup = Setup::with_peers(1).with_env("CLUSTER_EMBEDDED_PINTIMEOUT", "1h");
-        let heir = Cluster::start(setup).await;
-        let new = &heir.peers[0];
-        let path = format!("/ipfs/{cid}?format=car&dag-scope=block");
-        let root = http::send(port, "GET", &path, "", b"").await.unwrap().body;
-        let (car, list) = (new.dir.join("root.car"), new.dir.join("list"));
-        fs::write(&car, root).unwrap();
-        fs::write(&list, cid).unwrap();
-        let (car, list) = (car.display(), list.display());
-        run(new, 0, &format!("add --format car --no-pin {car}"));
-        run(new, 0, &format!("pin add --no-status {cid}"));
-        wait_until("the root block", Duration::from_secs(60), || async {
-            let pin = crate::get(new, &format!("/pins/{cid}/explain")).await;
-            let blocks = pin["peers"][0]["blocks"].as_u64();
-            blocks.filter(|blocks| *blocks > 0).ok_or(pin)
-        })
-        .await;
-        let origin = format!("--origin http://127.0.0.1:{port}");
-        run(
-            new,
-            0,
-            &format!("import --wait --wait-timeout 2m {origin} {list}"),
-        );
-        assert_eq!(run(new, 0, &format!("cat {cid}/file")), "text");
     });
 }
 

@@ -79,8 +79,10 @@ pub(super) struct Account {
     pub(super) gaps: Vec<Gap>,
     /// Restores of backups, each with whether only the copies of its pins are still due.
     pub(super) restores: Vec<(Unfinished, bool)>,
-    /// Whether a backup lacks content, which the peers have to fetch.
-    pub(super) lacks_content: bool,
+    /// Number of pins whose content a backup lacks, so that the peers have to fetch it.
+    pub(super) lacking: u64,
+    /// Number of such pins that are not among `imported`, because they have no origin.
+    pub(super) without_source: u64,
     /// Roots of the mutable files of Kubo nodes.
     pub(super) trees: Vec<String>,
     /// Names of the sources without entries.
@@ -121,7 +123,7 @@ impl Account {
         copies: &Copies,
         has_waited: bool,
     ) -> Vec<(Unfinished, bool)> {
-        let is_fetching = copies.fetching > 0 && (has_waited || self.lacks_content);
+        let is_fetching = copies.fetching > 0 && (has_waited || self.lacking > 0);
         let has_copies = copies.missing == 0 && !is_fetching;
         let restores = self.restores.drain(..);
         Vec::from_iter(restores.map(|(restore, is_sent)| (restore, is_sent && has_copies)))

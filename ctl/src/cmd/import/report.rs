@@ -33,6 +33,10 @@ pub(super) struct ImportReport {
     unchanged: u64,
     /// Bytes of an export for pins that lacked them, which can be unchanged ones.
     uploaded: u64,
+    /// Number of pins whose content an export lacks, and that have got origins. They can be unchanged ones.
+    from_origins: u64,
+    /// Number of such pins without origins. `copies` does not count them.
+    without_source: u64,
     /// Pins that the cluster rejected.
     failed: Vec<FailedLine>,
     /// Number of all entries in the sources.
@@ -75,6 +79,8 @@ impl ImportReport {
             raised: account.sent.raised,
             unchanged: account.sent.unchanged,
             uploaded: account.uploaded,
+            from_origins: account.lacking - account.without_source,
+            without_source: account.without_source,
             failed: account.sent.failed,
             taken: account.sent.lines.saturating_sub(account.failures),
             left_out: account.left_out,
@@ -235,12 +241,26 @@ impl Text for ImportReport {
             let size = format_size(self.uploaded);
             let _ = writeln!(text, "content: {size} uploaded for the pins that lacked it");
         }
+        if self.from_origins > 0 {
+            let pins = counted(self.from_origins, "pin");
+            let _ = writeln!(
+                text,
+                "content: the peers were told to ask the origins for {pins}"
+            );
+        }
         text.push_str(&self.source_text());
         text.extend(
             self.copies
                 .as_ref()
                 .map(|copies| copies_text(copies, self.complete.is_some())),
         );
+        if self.without_source > 0 && self.copies.is_some() {
+            let pins = counted(self.without_source, "pin");
+            let _ = writeln!(
+                text,
+                "not counted: {pins} whose content the peers have to find elsewhere"
+            );
+        }
         for gap in &self.gaps {
             let _ = writeln!(text, "incomplete: {}", printable(&gap.problem));
         }

@@ -274,7 +274,7 @@ fn add_and_deploy_name_files_that_change_after_the_listing() {
                     };
                     let (code, out, err) = ctl_with_pause(peer, args, "", act).await;
                     let said = format!("{args:?}: {out}{err}");
-                    assert!(code == expected && said.contains(text), "{code} {said}");
+                    assert!(code == expected && err.contains(text), "{code} {said}");
                     let has_switched = versions().lines().count() > before;
                     assert_eq!(has_switched, args == deploy && code == 0, "{said}");
                 }

@@ -228,7 +228,8 @@ impl PinImport<'_> {
     fn finish(self, export: &Export) -> bool {
         let without_source = self.pins_without_source();
         drop(self.uploader);
-        self.account.lacks_content |= !self.incomplete.is_empty();
+        self.account.lacking += self.incomplete.len() as u64;
+        self.account.without_source += without_source;
         let lacks_pins = !self.unplaced.is_empty() || self.account.failures > 0;
         for ((cause, has_rules), count) in self.unplaced {
             let next = match has_rules {
