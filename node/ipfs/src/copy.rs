@@ -3,13 +3,7 @@
 //! **Invariants:** the source is untrusted, so the node stores only blocks that match their CIDs. A
 //! copy requests no block that the node has, and so continues after an interruption.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -22,7 +16,11 @@ use ipfs_cluster_protocol::{
     content::{Block, hash::verify, links::links},
     id::Cid,
 };
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     BlockSource, IpfsError, IpfsNode, PinProgress,
@@ -236,11 +234,20 @@ pub async fn with_copy<F: Future<Output = Result<(), IpfsError>>>(
 /// Origins of a running pin. The node uses their gateways itself, or else gets a copy of their blocks.
 #[doc(hidden)]
 #[derive(Debug)]
-pub struct Origins {
-    own: Option<Arc<PinOrigins>>,
-    copied: Option<GatewaySource>,
-    /// Only one of several requests copies at a time.
-    copying: tokio::sync::Mutex<()>,
+pub struct Origins(watch::Sender<Sources>);
+
+#[derive(Debug)]
+enum Sources {
+    Own(Arc<PinOrigins>),
+    Copied(Option<Arc<GatewaySource>>),
+}
+
+impl Sources {
+    fn new(node: &dyn IpfsNode, gateways: &OriginGateways, root: Cid, origins: &[String]) -> Self {
+        let copied = || Self::Copied(gateways.source(origins).map(Arc::new));
+        node.use_origins(root, origins)
+            .map_or_else(copied, Self::Own)
+    }
 }
 
 impl Origins {
@@ -250,12 +257,22 @@ impl Origins {
         root: Cid,
         origins: &[String],
     ) -> Self {
-        let own = node.use_origins(root, origins);
-        Self {
-            copied: own.is_none().then(|| gateways.source(origins)).flatten(),
-            copying: tokio::sync::Mutex::default(),
-            own,
-        }
+        Self(watch::Sender::new(Sources::new(
+            node, gateways, root, origins,
+        )))
+    }
+
+    /// Gives the running pin other origins. A node that uses them itself gets a new request. For Kubo, only the copy
+    /// starts again, because the request keeps its garbage collection from the blocks.
+    pub fn replace(
+        &self,
+        node: &dyn IpfsNode,
+        gateways: &OriginGateways,
+        root: Cid,
+        origins: &[String],
+    ) {
+        self.0
+            .send_replace(Sources::new(node, gateways, root, origins));
     }
 
     /// Runs the request for a pin. See [`with_copy`].
@@ -264,27 +281,64 @@ impl Origins {
         node: &dyn IpfsNode,
         part: DagPart,
         request: impl Fn() -> F,
-        progress: impl FnMut(PinProgress),
+        mut progress: impl FnMut(PinProgress),
         is_final: impl Fn(&IpfsError) -> bool,
     ) -> Result<(), IpfsError> {
-        let (Some(gateways), Ok(_only)) = (&self.copied, self.copying.try_lock()) else {
-            return request().await;
+        let mut sources = self.0.subscribe();
+        while matches!(*sources.borrow(), Sources::Own(_)) {
+            tokio::select! {
+                biased;
+                result = request() => return result,
+                _ = sources.changed() => {}
+            }
+        }
+        let ended = &CancellationToken::new();
+        let request = || request().inspect(|_| ended.cancel());
+        let copy = async {
+            loop {
+                tokio::select! {
+                    biased;
+                    _ = sources.changed() => {}
+                    copied = self.copy(node, part, &mut progress, ended) => return copied,
+                }
+            }
         };
-        let has_ended = &AtomicBool::new(false);
-        let request = || request().inspect(|_| has_ended.store(true, Ordering::Relaxed));
-        let source = DuringRequest {
-            gateways,
-            stored: node.stored_blocks(),
-            has_ended,
-        };
-        let copy = copy_dag(node, &source, part, progress);
         Box::pin(with_copy(request, copy, is_final)).await
     }
 
+    /// Copies from the present gateways. Fails only after the request has `ended`, because further ones can come.
+    async fn copy(
+        &self,
+        node: &dyn IpfsNode,
+        part: DagPart,
+        progress: impl FnMut(PinProgress),
+        ended: &CancellationToken,
+    ) -> Result<(), IpfsError> {
+        let gateways = match &*self.0.borrow() {
+            Sources::Copied(gateways) => gateways.clone(),
+            Sources::Own(_) => None,
+        };
+        let copied = match &gateways {
+            Some(gateways) => {
+                let source = DuringRequest {
+                    gateways,
+                    stored: node.stored_blocks(),
+                    ended,
+                };
+                Box::pin(copy_dag(node, &source, part, progress)).await
+            }
+            None => Err(IpfsError::NotFound(part.root.to_string())),
+        };
+        if copied.is_err() {
+            ended.cancelled().await;
+        }
+        copied
+    }
+
     pub fn last_error(&self) -> Option<String> {
-        match &self.own {
-            Some(own) => own.last_error(),
-            None => self.copied.as_ref()?.last_error(),
+        match &*self.0.borrow() {
+            Sources::Own(own) => own.last_error(),
+            Sources::Copied(gateways) => gateways.as_ref()?.last_error(),
         }
     }
 }
@@ -294,7 +348,7 @@ impl Origins {
 struct DuringRequest<'a> {
     gateways: &'a GatewaySource,
     stored: Arc<dyn StoredBlocks>,
-    has_ended: &'a AtomicBool,
+    ended: &'a CancellationToken,
 }
 
 #[async_trait]
@@ -302,8 +356,7 @@ impl BlockSource for DuringRequest<'_> {
     async fn get(&self, cid: &Cid) -> Result<Bytes, IpfsError> {
         loop {
             let block = self.gateways.get(cid).await;
-            let has_ended = self.has_ended.load(Ordering::Relaxed);
-            if block.is_ok() || has_ended || !self.gateways.has_outage() {
+            if block.is_ok() || self.ended.is_cancelled() || !self.gateways.has_outage() {
                 return block;
             }
             sleep(NEXT_TRY_DELAY).await;
@@ -422,11 +475,10 @@ mod tests {
             [origin("http://gw.test").unwrap()],
         );
         let origins = match is_copied {
-            true => Origins {
-                own: None,
-                copied: gateways.source(&addresses),
-                copying: tokio::sync::Mutex::default(),
-            },
+            true => {
+                let copied = gateways.source(&addresses).map(Arc::new);
+                Origins(watch::Sender::new(Sources::Copied(copied)))
+            }
             false => Origins::new(&*node, &gateways, root, &addresses),
         };
         let pin = NodePinRequest::new(root, PinMode::Recursive, "");

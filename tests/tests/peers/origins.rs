@@ -136,6 +136,15 @@ pub(crate) fn fetch_with_some_blocks_takes_a_new_origin() {
             ctl(peer, &["pin", "add", "--origin", &url, &cid]);
             peer.wait_for_ctl(&["status", &cid], "PINNED").await;
             assert_content(peer, &cid, &bytes);
+
+            let (large, _) = add_file(&old, &peer.dir, &[]);
+            ctl(peer, &["pin", "add", "--no-status", &large]);
+            peer.wait_for_ctl(&["status", &large], "PINNING").await;
+            ctl(
+                peer,
+                &["pin", "add", "--max-size=1MB", "--origin", &url, &large],
+            );
+            peer.wait_for_ctl(&["status", &large], "PIN_ERROR").await;
         }
     });
 }

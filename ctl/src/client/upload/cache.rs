@@ -66,10 +66,6 @@ impl Keys {
     }
 }
 
-fn expected_key(key: &Key) -> Key {
-    key.map(|byte| !byte)
-}
-
 fn checksum(bytes: &[u8]) -> [u8; 32] {
     Sha256::new_with_prefix(FORMAT)
         .chain_update(bytes)
@@ -94,19 +90,8 @@ impl FileCache {
     }
 
     pub(super) fn insert(&mut self, key: Key, root: &DagRoot) {
-        self.entries.remove(&expected_key(&key));
         self.entries
             .insert(key, (root.dag_size, root.cid.to_bytes().into()));
-    }
-
-    /// Returns the root that a file has had in this state, even if the version lacks it.
-    pub(super) fn expected(&self, key: &Key) -> Option<DagRoot> {
-        self.get(key).or_else(|| self.get(&expected_key(key)))
-    }
-
-    /// Remembers a root only for [`Self::expected`], so that the next upload reads the file.
-    pub(super) fn expect(&mut self, key: &Key, root: &DagRoot) {
-        self.insert(expected_key(key), root);
     }
 
     /// Returns the content for a file.

@@ -12,7 +12,10 @@ use std::{
 };
 
 use ipfs_cluster_ipfs::{
-    IpfsError, NodePinRequest, PinProgress, copy::DagPart, embedded::PinDepth, size::measure,
+    IpfsError, NodePinRequest, PinProgress,
+    copy::{DagPart, Origins},
+    embedded::PinDepth,
+    size::measure,
 };
 use ipfs_cluster_protocol::{
     api::failure::PinFailure,
@@ -28,7 +31,6 @@ use tokio::time::Instant;
 use super::{
     JobContext, MeasuredSize, RemovalReport,
     admission::Rivals,
-    origins::LatestOrigins,
     queue::{FIRST_BLOCK_TIMEOUT_MAX, Priority, first_block_timeout},
     received::ReceivedContent,
     tenant_pins::WantedPin,
@@ -72,7 +74,7 @@ impl Job {
 pub(super) enum JobResult {
     /// The IPFS node has the desired pin.
     Pinned,
-    /// The IPFS node lacks blocks, and the job must not fetch them.
+    /// The IPFS node lacks blocks, and this job must not fetch them. The next one does.
     BlocksMissing,
     /// The IPFS node has no pin of the cluster, and the job reported it.
     Removed,
@@ -333,7 +335,7 @@ impl JobContext {
         self.show_attempt(job.seq, PinPhase::Pinning);
         job.received.fetches.store(true, Ordering::Relaxed);
         let ipfs = &self.parts.ipfs;
-        let origins = LatestOrigins::new(self.open_origins(spec));
+        let origins = Origins::new(&**ipfs, &self.gateways, spec.cid, &spec.origins);
         let pinned = self.fetch_and_copy(&job, spec, mode, &origins);
         self.counters.started.fetch_add(1, Ordering::Relaxed);
         let started = Instant::now();
@@ -345,7 +347,7 @@ impl JobContext {
         };
         let result = tokio::select! {
             biased;
-            never = self.follow_origins(&job, spec, &origins) => match never {},
+            () = self.follow_pin(&job, spec, &origins) => return JobResult::BlocksMissing,
             result = pinned => result,
             denied = ipfs.denylist().wait_until_denied(&spec.cid) => Err(denied),
             _ = self.wait_for_rivals(&job) => stalled(),
@@ -378,7 +380,7 @@ impl JobContext {
             true => PinPhase::PinQueued,
             false => PinPhase::PinError,
         };
-        self.fetch_failed(phase, spec, &e, origins.lock().last_error())
+        self.fetch_failed(phase, spec, &e, origins.last_error())
     }
 
     /// Returns the failure of a fetch, with the last error of its origins. If no block has arrived,
@@ -418,7 +420,7 @@ impl JobContext {
         job: &Job,
         spec: &PinSpec,
         mode: PinMode,
-        origins: &LatestOrigins,
+        origins: &Origins,
     ) -> Result<(), IpfsError> {
         let depth = PinDepth::new(mode, spec.pin_type == PinType::Shard);
         let mut part = DagPart::new(spec.cid, depth);
@@ -427,15 +429,14 @@ impl JobContext {
             self.counters.steps.fetch_add(1, Ordering::Relaxed);
             job.received.advance(done.blocks);
         };
-        let ipfs = &*self.parts.ipfs;
-        let request = |is_repeated| async move {
-            let origins = origins.lock().clone();
-            let fetch = || self.fetch(job, spec, mode, is_repeated);
-            let is_final = |e: &IpfsError| failure_of(e).is_above_limit();
-            origins.pin(ipfs, part, fetch, report, is_final).await
-        };
-        let is_pinned = || ipfs.has_copy(spec.cid, mode);
-        job.received.repeating(request, is_pinned).await
+        let request = |is_repeated| self.fetch(job, spec, mode, is_repeated);
+        let is_pinned = || self.parts.ipfs.has_copy(spec.cid, mode);
+        let fetch = || job.received.repeating(request, is_pinned);
+        origins
+            .pin(&*self.parts.ipfs, part, fetch, report, |e| {
+                failure_of(e).is_above_limit()
+            })
+            .await
     }
 
     /// Fetches and pins the content, unless the content exceeds its limit.

@@ -1,74 +1,80 @@
 //! Turns to the origins of a pin while its job receives no block.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use ipfs_cluster_ipfs::{connect_origins, copy::Origins};
-use ipfs_cluster_protocol::{pin::PinSpec, reconcile::Desired, state::StateRead};
-use parking_lot::Mutex;
+use ipfs_cluster_protocol::{
+    pin::PinSpec,
+    reconcile::Desired,
+    state::{StateRead, query::TenantFetch},
+};
 use tokio::time::sleep;
 
 use super::{JobContext, job::Job, received::ReceivedContent, tenant_pins::WantedPin};
 
-/// Time without a block after which a job takes new origins, or connects to its origins again. The time between two
-/// connections doubles.
+/// Time without a block after which a job reads its pin again.
 const PAUSE: Duration = Duration::from_secs(5);
+/// Time without a block after which a job connects to its origins again. It doubles each time.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 const RECONNECT_INTERVAL_MAX: Duration = Duration::from_secs(20);
 
-/// Origins for the next request of a job.
-pub(super) type LatestOrigins = Mutex<Arc<Origins>>;
-
 impl JobContext {
-    pub(super) fn open_origins(&self, spec: &PinSpec) -> Arc<Origins> {
-        let ipfs = &*self.parts.ipfs;
-        Arc::new(Origins::new(ipfs, &self.gateways, spec.cid, &spec.origins))
-    }
-
-    /// Keeps a job connected to the origins of its pin. A new origin gets a repetition of the request, and ends none.
-    pub(super) async fn follow_origins(
-        &self,
-        job: &Job,
-        spec: &PinSpec,
-        latest: &LatestOrigins,
-    ) -> Infallible {
-        let mut addresses = spec.origins.clone();
+    /// Keeps a job connected to the origins of its pin, and gives it new ones. Returns if the pin has got another size limit.
+    pub(super) async fn follow_pin(&self, job: &Job, spec: &PinSpec, origins: &Origins) {
+        let (mut used, mut seen) = (spec.origins.clone(), None);
         loop {
+            let changed = async {
+                loop {
+                    let (mut now, of_tenants) = self.read_after_pause(job).await;
+                    // The rest of a quota changes with each other pin.
+                    let has_quota = of_tenants.as_ref().is_some_and(|it| it.bytes_max.is_some());
+                    if now.needs_size()
+                        && (now.placement().max_size, has_quota)
+                            != (spec.placement().max_size, job.quota.is_some())
+                    {
+                        return None;
+                    }
+                    // The name in an origin of a tenant can have other addresses each time.
+                    let claimed = of_tenants.as_ref().map(|it| it.origins.clone());
+                    let listed = Some((now.origins.clone(), claimed));
+                    if seen != listed {
+                        seen = listed;
+                        self.add_origins(&mut now, of_tenants.as_ref()).await;
+                        if !now.origins.iter().all(|new| used.contains(new)) {
+                            return Some(now.origins);
+                        }
+                    }
+                }
+            };
             let changed = tokio::select! {
                 biased;
-                never = self.stay_connected(&addresses, &job.received) => match never {},
-                changed = Box::pin(self.wait_for_new_origin(job, &addresses)) => changed,
+                never = self.stay_connected(&used, &job.received) => match never {},
+                changed = Box::pin(changed) => changed,
             };
-            *latest.lock() = self.open_origins(&changed);
-            addresses.clone_from(&changed.origins);
-            job.received.repeat();
+            let Some(addresses) = changed else { return };
+            used = addresses;
+            origins.replace(&*self.parts.ipfs, &self.gateways, spec.cid, &used);
         }
     }
 
-    /// Returns the pin when it has a further origin, and no block arrives.
-    async fn wait_for_new_origin(&self, job: &Job, used: &[String]) -> Box<PinSpec> {
-        let (seq, member_no, received) = (job.seq, job.member_no, &job.received);
+    async fn read_after_pause(&self, job: &Job) -> (Box<PinSpec>, Option<TenantFetch>) {
+        let (seq, member_no) = (job.seq, job.member_no);
         let read = move |state: &dyn StateRead| WantedPin::read(state, member_no, seq);
         loop {
-            received.pin_changes.notified().await;
-            let mut before = 0;
-            while received.blocks() != before {
-                before = received.blocks();
-                sleep(PAUSE).await;
-            }
-            if let Ok(wanted) = self.parts.state.read(read).await
-                && let Desired::Hold { mut spec, .. } = wanted.desired
+            let before = job.received.blocks();
+            sleep(PAUSE).await;
+            if job.received.blocks() == before
+                && let Ok(wanted) = self.parts.state.read(read).await
+                && let Desired::Hold { spec, .. } = wanted.desired
             {
-                self.add_origins(&mut spec, wanted.of_tenants.as_ref())
-                    .await;
-                if !spec.origins.iter().all(|new| used.contains(new)) {
-                    return spec;
-                }
+                return (spec, wanted.of_tenants);
             }
         }
     }
 
     /// Connects to the origins of a pin, and again while no block arrives.
     async fn stay_connected(&self, origins: &[String], received: &ReceivedContent) -> Infallible {
-        let mut interval = PAUSE;
+        let mut interval = RECONNECT_INTERVAL;
         while !origins.is_empty() {
             let _connecting = connect_origins(&self.parts.ipfs, origins);
             let mut before = None;

@@ -25,8 +25,6 @@ pub(super) struct ReceivedContent {
     pub(super) waits: AtomicBool,
     /// Whether the job fetches blocks, instead of hashing the stored ones.
     pub(super) fetches: AtomicBool,
-    /// Tells the job that its pin may have a new origin.
-    pub(super) pin_changes: Notify,
     /// Whether a request has succeeded, so that further ones only walk the same blocks again.
     is_whole: AtomicBool,
     repetitions: Notify,

@@ -231,22 +231,16 @@ impl Reconciler {
                 let failures = self.tasks.get(&seq).map_or(1, |task| task.failures);
                 self.schedule_retry(seq, failures);
             }
-        } else if matches!(trigger, Trigger::Changed(_)) {
+        } else if matches!(trigger, Trigger::Changed(_))
+            && (self.is_waiting(seq)
+                || ((needs_size || !spec.origins.is_empty()) && self.is_searching(seq)))
+        {
             // A change ends the delay of a retry, and may have added an origin.
-            let may_have_origins = needs_size || !spec.origins.is_empty();
-            if self.is_waiting(seq) || may_have_origins && self.is_searching(seq) {
-                self.schedule(seq, goal, kind, PinPhase::PinQueued);
-            } else if may_have_origins
-                && let Some(received) = self.tasks.get(&seq).and_then(|t| t.received.as_ref())
-            {
-                received.pin_changes.notify_one();
-            }
+            self.schedule(seq, goal, kind, PinPhase::PinQueued);
         }
     }
 
-    /// Returns whether a job has to fetch a pin, and has not yet asked the node for it.
-    ///
-    /// Even a request without progress may keep the garbage collection of Kubo from blocks.
+    /// Returns whether a job has to fetch a pin, and has not yet asked the node for it. Later, the job follows changes itself.
     fn is_searching(&self, seq: PinSeq) -> bool {
         self.tasks.get(&seq).is_some_and(|task| {
             let fetches = |job: &RunningJob| job.priority != Priority::Local;

@@ -46,8 +46,6 @@ struct World {
     /// Number of requests for all pins.
     lists: usize,
     fetches: Vec<Cid>,
-    /// Has a clone for each running fetch.
-    running: Arc<()>,
     unpinned: Vec<Cid>,
 }
 
@@ -149,9 +147,6 @@ impl Node {
         let world = self.0.lock();
         world.fetches.iter().filter(|c| **c == cid).count()
     }
-    pub(super) fn running_fetches(&self) -> usize {
-        Arc::strong_count(&self.0.lock().running) - 1
-    }
     pub(super) fn unpinned(&self) -> Vec<Cid> {
         self.0.lock().unpinned.clone()
     }
@@ -171,7 +166,7 @@ impl Node {
         mut progress: Box<dyn FnMut(PinProgress) + Send>,
     ) -> Result<(), IpfsError> {
         self.up()?;
-        let (cid, _running) = (request.cid, self.0.lock().running.clone());
+        let cid = request.cid;
         let (dead, refused, slow) = {
             let mut world = self.0.lock();
             world.fetches.push(cid);

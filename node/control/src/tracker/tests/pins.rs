@@ -221,8 +221,8 @@ async fn origin_is_dialed_again_only_while_no_block_arrives() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_origin_ends_no_request_and_adds_one_after_the_last_block() {
-    // An update in Kubo reports no block.
+async fn new_origin_is_dialed_and_ends_no_request_to_kubo() {
+    // An update reports no block.
     for arrivals in [0, 30].map(Duration::from_secs) {
         let mut peer = Peer::start().await;
         peer.node.set_slow(cid(1), arrivals);
@@ -231,19 +231,10 @@ async fn new_origin_ends_no_request_and_adds_one_after_the_last_block() {
         tokio::time::sleep(Duration::from_secs(10)).await;
         let mut spec = PinSpec::new(cid(1), Replication::new(1, 1).unwrap());
         spec.origins = vec![format!("/ip4/127.0.0.1/tcp/1/p2p/{}", member(3))];
-        peer.pin_as(spec.clone(), IfRev::Any).await;
-        tokio::time::sleep(Duration::from_secs(15)).await;
-        let fetches = if arrivals.is_zero() { 2 } else { 1 };
-        assert_eq!(peer.node.fetches(cid(1)), fetches);
-        tokio::time::sleep(Duration::from_secs(20)).await;
-        // This change has no further origin.
-        spec.name = "other".into();
         peer.pin_as(spec, IfRev::Any).await;
-        tokio::time::sleep(Duration::from_secs(60)).await;
-        assert_eq!(
-            (peer.node.fetches(cid(1)), peer.node.running_fetches()),
-            (2, 2)
-        );
+        // The blocks have ended, but the request has not failed yet.
+        tokio::time::sleep(Duration::from_secs(90)).await;
+        assert_eq!(peer.node.fetches(cid(1)), 1);
         assert!(peer.node.dials() > 0);
         assert_eq!(peer.phase(1).await, Some(PinPhase::Pinning));
     }
