@@ -24,6 +24,8 @@ pub(super) struct UploadDisplay {
     pub(super) problems: u64,
     /// Whether the upload may lack a listed file, or a part of it.
     pub(super) is_incomplete: bool,
+    /// Whether the local disk may have damaged a file.
+    pub(super) suspects_damage: bool,
     retried_at: Option<Instant>,
 }
 
@@ -35,6 +37,7 @@ impl UploadDisplay {
             bar,
             problems: 0,
             is_incomplete: false,
+            suspects_damage: false,
             retried_at: None,
         }
     }
@@ -47,6 +50,8 @@ impl UploadDisplay {
     pub(super) fn problem(&mut self, path: &Path, problem: &FileProblem) {
         self.problems += 1;
         self.is_incomplete |= problem.makes_incomplete();
+        self.suspects_damage |=
+            matches!(problem, FileProblem::Differs(_) | FileProblem::Unwritten(_));
         self.warn(&format!("{} {problem}", path.display()));
     }
 

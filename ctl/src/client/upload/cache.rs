@@ -14,6 +14,9 @@ use crate::client::ExactEntry;
 /// Part of the checksum, so that a cache of another format counts as damaged.
 const FORMAT: &str = "file cache 1";
 
+/// Size that marks an entry as a dispute.
+const DISPUTED: u64 = u64::MAX;
+
 pub(super) type Key = [u8; 16];
 
 /// Files of one version of a folder. The next upload does not read those whose size, times and inode are the same.
@@ -66,6 +69,11 @@ impl Keys {
     }
 }
 
+/// Converts between the key of a file and that of its dispute, which no upload takes for a part of the version.
+fn dispute_key(key: &Key) -> Key {
+    key.map(|byte| !byte)
+}
+
 fn checksum(bytes: &[u8]) -> [u8; 32] {
     Sha256::new_with_prefix(FORMAT)
         .chain_update(bytes)
@@ -92,6 +100,32 @@ impl FileCache {
     pub(super) fn insert(&mut self, key: Key, root: &DagRoot) {
         self.entries
             .insert(key, (root.dag_size, root.cid.to_bytes().into()));
+    }
+
+    /// Returns the CID that a file has had in this state.
+    pub(super) fn expected(&self, key: &Key) -> Option<Cid> {
+        self.get(key)
+            .map(|root| root.cid)
+            .or_else(|| self.disputed(key))
+    }
+
+    /// Returns the earlier CID of a file that has been found to differ from it.
+    pub(super) fn disputed(&self, key: &Key) -> Option<Cid> {
+        Some(self.get(&dispute_key(key))?.cid)
+    }
+
+    pub(super) fn dispute(&mut self, key: &Key, expected: Cid) {
+        let entry = (DISPUTED, expected.to_bytes().into());
+        self.entries.insert(dispute_key(key), entry);
+    }
+
+    /// Takes over the disputes of another cache about the files that this one lacks.
+    pub(super) fn inherit_disputes(&mut self, earlier: &Self) {
+        for (key, entry) in &earlier.entries {
+            if entry.0 == DISPUTED && !self.entries.contains_key(&dispute_key(key)) {
+                self.entries.insert(*key, entry.clone());
+            }
+        }
     }
 
     /// Returns the content for a file.

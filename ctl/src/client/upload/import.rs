@@ -129,6 +129,18 @@ impl<'a, 'e> Import<'a, 'e> {
         }
     }
 
+    /// Names the files that an earlier pass has found to differ, without a read.
+    pub(super) fn note_disputes(&mut self, entries: &[ExactEntry]) -> Result<(), Error> {
+        entries.iter().try_for_each(|exact| {
+            let key = exact
+                .source
+                .as_ref()
+                .map(|source| self.keys.of_file(exact, source));
+            let expected = key.and_then(|key| self.earlier?.disputed(&key));
+            expected.map_or(Ok(()), |cid| self.note(exact, FileProblem::Differs(cid)))
+        })
+    }
+
     fn leaf_near(&self, source: &Source, offset: u64, attributes: Attributes) -> Option<Cid> {
         // Other chunkers find the same boundaries after a few chunks.
         let (start, len) = match self.options.chunker {
@@ -200,6 +212,12 @@ impl<'a, 'e> Import<'a, 'e> {
                 "no file is readable; check the permissions and the disk",
             ));
         }
+        // A file that the pass has left out may still differ.
+        if let (true, Some(found), Some(earlier)) =
+            (self.is_incomplete, &mut self.found, self.earlier)
+        {
+            found.inherit_disputes(earlier);
+        }
         if self.params.wrap_with_directory {
             tree.wrap(self.params.tuning.attributes(Attributes::default()));
         }
@@ -235,30 +253,27 @@ impl<'a, 'e> Import<'a, 'e> {
             .as_ref()
             .filter(|source| self.found.is_some() && source.is_settled());
         let key = source.map(|source| self.keys.of_file(exact, source));
-        let expected = key.and_then(|key| self.earlier?.expected(&key));
         let (root, mut change) = match key.and_then(|key| self.known?.get(&key)) {
             Some(root) => {
                 self.skipped_bytes += source.map_or(0, Source::size);
                 (root, None)
             }
-            None => {
-                if let (Some(found), Some(key), Some(root)) = (&mut self.found, key, &expected) {
-                    found.expect(&key, root);
+            None => match self.read_stable(exact, attributes).await {
+                Ok(read) => read,
+                Err(error) if self.found.is_none() => {
+                    return Err(unreadable(&exact.entry.name, &error));
                 }
-                match self.read_stable(exact, attributes).await {
-                    Ok(read) => read,
-                    Err(error) if self.found.is_none() => {
-                        return Err(unreadable(&exact.entry.name, &error));
-                    }
-                    Err(error) => return self.note(exact, error.into()).map(|()| None),
-                }
-            }
+                Err(error) => return self.note(exact, error.into()).map(|()| None),
+            },
         };
         let source = exact.source.as_ref();
-        if expected.is_some_and(|expected| expected.cid != root.cid)
+        if let (None, Some(key), Some(found)) = (&change, key, &mut self.found)
+            && let Some(expected) = self.earlier.and_then(|earlier| earlier.expected(&key))
+            && expected != root.cid
             && source.is_some_and(Source::has_reliable_stamp)
         {
-            change.get_or_insert(FileProblem::Differs);
+            found.dispute(&key, expected);
+            change = Some(FileProblem::Differs(expected));
         }
         // After a failed write, the cache keeps the next version from the damaged bytes of the disk.
         let key = key.filter(|_| change.is_none());

@@ -124,11 +124,11 @@ pub enum FileProblem {
         "may be damaged, because its disk has failed a write: {0}; this version may have its last good copy, so keep it with `folder set --keep all NAME`"
     )]
     Unwritten(String),
-    /// The file has other bytes than the cache expects for its size, times and inode. The upload has the new ones.
+    /// The file has had this other CID with the same size, times and inode. The upload has the new bytes.
     #[error(
-        "differs from an earlier version although its size and times are the same, so its disk may be damaged; get it from that version, or accept it with `touch`"
+        "differs from an earlier version although its size and times are the same, so its disk may be damaged; `get {0}` returns the earlier content, and `touch` accepts the new one"
     )]
-    Differs,
+    Differs(Cid),
 }
 
 impl FileProblem {
@@ -335,6 +335,10 @@ impl UploadJob {
 }
 
 impl UploadGoal {
+    fn is_incomplete(&self) -> bool {
+        matches!(self, Self::Folder(_, options) if options.is_incomplete)
+    }
+
     /// A retry sends the same list of files, so it follows the same revision.
     fn keep_revision(&mut self, lease: &UploadLease) {
         if let Self::Folder(_, options) = self {
@@ -398,6 +402,7 @@ impl Client {
             let (passes, path) = (attempts.begin(), format!("/uploads?{}", job.query()));
             let mut import = Import::new(&job.params, events)?;
             (import.known, import.earlier) = (known, earlier);
+            import.is_incomplete = job.goal.is_incomplete();
             import.found = is_folder.then(FileCache::default);
             let mut start = import.describe(&job.entries);
             (start.key, start.resume) = (key, resume);

@@ -13,7 +13,7 @@ use ipfs_cluster_protocol::{api::query::Query, id::Cid};
 use tokio::io::{AsyncRead, ReadBuf};
 
 use super::{
-    Events, FileCache, FileProblem, Source, UploadEvent, UploadGoal, UploadJob, UploadReport,
+    Events, FileProblem, Source, UploadEvent, UploadGoal, UploadJob, UploadReport, import::Import,
     source::unreadable,
 };
 use crate::client::{Client, EntryContent, Error, ExactEntry};
@@ -98,13 +98,21 @@ impl AsyncRead for Watched {
 impl Client {
     pub(super) async fn upload_whole(
         &self,
-        job: UploadJob,
+        mut job: UploadJob,
         events: &Events<'_>,
     ) -> Result<UploadReport, Error> {
         // An older peer would ignore the folder, and pin the content.
-        if let UploadGoal::Folder(name, _) = &job.goal {
+        if let UploadGoal::Folder(name, options) = &mut job.goal {
             self.folder(name).await?;
+            let mut import = Import::new(&job.params, events)?;
+            import.earlier = Some(&job.cache);
+            import.note_disputes(&job.entries)?;
+            options.is_incomplete |= import.is_incomplete;
         }
+        events.send(UploadEvent::Pinning {
+            root: None,
+            is_incomplete: job.goal.is_incomplete(),
+        })?;
         // One request cannot mark its version as incomplete afterwards.
         let (must_stay, findings) = (job.is_folder(), Findings::default());
         let (bytes, query) = (job.bytes(), job.query());
@@ -119,7 +127,8 @@ impl Client {
             root: root?,
             read_bytes: bytes,
             sent_bytes: bytes,
-            cache: FileCache::default(),
+            // The next upload reads all files if it follows another root, and still compares them.
+            cache: job.cache,
         })
     }
 
@@ -130,10 +139,6 @@ impl Client {
         events: &Events<'_>,
     ) -> Result<Cid, Error> {
         let (mut results, mut root) = (0, None);
-        events.send(UploadEvent::Pinning {
-            root: None,
-            is_incomplete: false,
-        })?;
         let mut lines = self.add_with_query(entries, query).await?;
         while let Some(line) = lines.try_next().await? {
             (root, results) = (line.cid.or(root), results + usize::from(line.cid.is_some()));

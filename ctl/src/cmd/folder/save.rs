@@ -1,6 +1,7 @@
 //! `folder save`: uploads the changes of a directory, and keeps the cache of its files.
 
 use std::{
+    cmp::Reverse,
     fs, io,
     os::unix::{ffi::OsStrExt, fs::DirBuilderExt},
     path::{Path, PathBuf},
@@ -156,10 +157,17 @@ impl SaveArgs {
             .join(format!("{}-{place}", self.name)))
     }
 
-    fn read_cache(&self, folder: Option<&FolderInfo>) -> Option<FileCache> {
-        let base = target_root(&folder?.newest.target)?;
-        let path = self.cache_directory().ok()?.join(base.to_string());
-        FileCache::from_bytes(&fs::read(path).ok()?)
+    /// Gives a job the cache of the newest version. Without that, the job compares all files with the latest cache.
+    fn read_cache(&self, folder: Option<&FolderInfo>, job: &mut UploadJob) -> Option<()> {
+        let (base, directory) = (
+            target_root(&folder?.newest.target)?,
+            self.cache_directory().ok()?,
+        );
+        let read = |path: &PathBuf| FileCache::from_bytes(&fs::read(path).ok()?);
+        let of_base = read(&directory.join(base.to_string()));
+        job.read_all = self.read_all || of_base.is_none();
+        job.cache = of_base.or_else(|| list_caches(&directory).ok()?.iter().find_map(read))?;
+        Some(())
     }
 
     fn keep_cache(&self, report: &UploadReport) {
@@ -224,17 +232,19 @@ fn write_cache(directory: &Path, name: &str, cache: &FileCache) -> io::Result<()
         .mode(0o700)
         .create(directory)?;
     replace_file(&directory.join(name), &cache.to_bytes())?;
-    let mut others = Vec::from_iter(
-        fs::read_dir(directory)?
-            .flatten()
-            .filter(|file| file.file_name() != name),
-    );
-    others.sort_by_cached_key(|file| file.metadata().and_then(|meta| meta.modified()).ok());
+    let mut others = list_caches(directory)?;
+    others.retain(|path| !path.ends_with(name));
     others
         .iter()
-        .rev()
         .skip(CACHES_MAX - 1)
-        .try_for_each(|file| fs::remove_file(file.path()))
+        .try_for_each(fs::remove_file)
+}
+
+/// Returns the latest file first.
+fn list_caches(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::from_iter(fs::read_dir(directory)?.flatten().map(|file| file.path()));
+    paths.sort_by_cached_key(|path| Reverse(path.metadata().and_then(|meta| meta.modified()).ok()));
+    Ok(paths)
 }
 
 impl CommandContext {
@@ -269,18 +279,17 @@ impl CommandContext {
         if round > 1 && before.is_some() {
             (params.options, version.retention) = Default::default();
         }
-        let (retention, lacks_files) = (version.retention, version.is_incomplete);
+        let retention = version.retention;
         let mut job = UploadJob::new(
             tree.uploads,
             params,
             UploadGoal::Folder(args.name.clone(), version),
         );
         let expiry = Expiry::new(self, before.as_ref(), retention).await?;
-        job.cache = args.read_cache(before.as_ref()).unwrap_or_default();
-        job.read_all = args.read_all;
+        args.read_cache(before.as_ref(), &mut job);
         let mut show = |event| match event {
             // An incomplete version ends no other one.
-            UploadEvent::Pinning { is_incomplete, .. } if is_incomplete || lacks_files => Ok(()),
+            UploadEvent::Pinning { is_incomplete, .. } if is_incomplete => Ok(()),
             UploadEvent::Pinning { root, .. } => expiry.announce(root, &display.bar),
             event => display.show(&event),
         };
@@ -316,7 +325,11 @@ impl CommandContext {
         }
         let versions = before.map_or(0, |before| before.versions + u64::from(is_new));
         self.print_retention(&folder, versions, &expiry.undo).await;
-        if display.problems > 0 {
+        if display.suspects_damage {
+            eprintln!(
+                "next: check the disk, and follow the warnings above; a save without these files would let the retention end their good copies"
+            );
+        } else if display.problems > 0 {
             let paths = counted(display.problems, "path");
             eprintln!("next: check the {paths} above, or use --ignore, and save again");
         }

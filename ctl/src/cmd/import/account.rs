@@ -79,9 +79,9 @@ pub(super) struct Account {
     pub(super) gaps: Vec<Gap>,
     /// Restores of backups, each with whether only the copies of its pins are still due.
     pub(super) restores: Vec<(Unfinished, bool)>,
-    /// Number of pins whose content a backup lacks, so that the peers have to fetch it.
-    pub(super) lacking: u64,
-    /// Number of such pins that are not among `imported`, because they have no origin.
+    /// Number of accepted pins whose content a backup lacks, and that have got origins.
+    pub(super) from_origins: u64,
+    /// Number of such pins without origins. They are not among `imported`.
     pub(super) without_source: u64,
     /// Roots of the mutable files of Kubo nodes.
     pub(super) trees: Vec<String>,
@@ -123,7 +123,7 @@ impl Account {
         copies: &Copies,
         has_waited: bool,
     ) -> Vec<(Unfinished, bool)> {
-        let is_fetching = copies.fetching > 0 && (has_waited || self.lacking > 0);
+        let is_fetching = copies.fetching > 0 && (has_waited || self.from_origins > 0);
         let has_copies = copies.missing == 0 && !is_fetching;
         let restores = self.restores.drain(..);
         Vec::from_iter(restores.map(|(restore, is_sent)| (restore, is_sent && has_copies)))

@@ -79,7 +79,7 @@ impl ImportReport {
             raised: account.sent.raised,
             unchanged: account.sent.unchanged,
             uploaded: account.uploaded,
-            from_origins: account.lacking - account.without_source,
+            from_origins: account.from_origins,
             without_source: account.without_source,
             failed: account.sent.failed,
             taken: account.sent.lines.saturating_sub(account.failures),

@@ -1,6 +1,6 @@
 //! Versions that the retention must not end.
 
-use std::{fs, process::Command, time::SystemTime};
+use std::{fs, os::unix::fs::symlink, process::Command, time::SystemTime};
 
 use ipfs_cluster_protocol::id::Cid;
 use ipfs_cluster_tests::{Cluster, Setup, tenants::start_with_login};
@@ -133,17 +133,29 @@ fn file_that_differs_with_the_same_times_keeps_all_versions() {
         let at = bytes.windows(bad.len()).position(|cid| cid == bad).unwrap();
         bytes[at..at + bad.len()].copy_from_slice(&good);
         bytes.extend(Sha256::digest([b"file cache 1", &bytes[..]].concat()));
-        fs::write(cache, bytes).unwrap();
+        fs::write(&cache, bytes).unwrap();
 
-        for (number, flag) in [(2, "--read-all "), (3, "")] {
+        let steps = ["read all", "lose cache", "lack file", "next"];
+        for (number, step) in (2..).zip(steps) {
             write(peer, "data/log", number.to_string());
-            let (code, printed) = user.run(peer, &format!("folder save {flag}data photos"));
+            let mut flags = if step == "read all" { "--read-all" } else { "" };
+            if step == "lack file" {
+                symlink("nowhere", peer.dir.join("data/gone")).unwrap();
+                flags = "--dereference-symlinks --ignore db";
+            }
+            let (code, printed) = user.run(peer, &format!("folder save data photos {flags}"));
+            let is_named = printed.contains("data/db differs from an earlier version");
             assert!(
                 code == 4
-                    && printed.contains("data/db differs from an earlier version")
+                    && is_named == (step != "lack file")
                     && printed.contains(&format!("photos has {number} versions")),
-                "{printed}"
+                "{step}: {printed}"
             );
+            // As if the run had been killed before it wrote its cache.
+            if step == "read all" {
+                let cid = printed.split_whitespace().nth(2).unwrap();
+                fs::remove_file(cache.with_file_name(cid)).unwrap();
+            }
         }
         let file = fs::File::open(peer.dir.join("data/db")).unwrap();
         file.set_modified(SystemTime::now()).unwrap();

@@ -228,8 +228,6 @@ impl PinImport<'_> {
     fn finish(self, export: &Export) -> bool {
         let without_source = self.pins_without_source();
         drop(self.uploader);
-        self.account.lacking += self.incomplete.len() as u64;
-        self.account.without_source += without_source;
         let lacks_pins = !self.unplaced.is_empty() || self.account.failures > 0;
         for ((cause, has_rules), count) in self.unplaced {
             let next = match has_rules {
@@ -489,10 +487,17 @@ impl PinImport<'_> {
         };
         let failed = BTreeSet::from_iter(report.sum.failed.iter().map(|line| line.cid.clone()));
         let cids = pins.iter().map(|(exported, _)| exported.pin.cid);
-        // The report names the incomplete pins. Without an origin, a wait for them would only end with the timeout of the peers.
-        let cids = cids.filter(|cid| !(origins.is_empty() && self.incomplete.contains(cid)));
-        let cids = cids.filter(|cid| failed.is_empty() || !failed.contains(&cid.to_string()));
-        report.imported = cids.map(|cid| cid.to_bytes().into()).collect();
+        let mut cids = Vec::from_iter(
+            cids.filter(|cid| failed.is_empty() || !failed.contains(&cid.to_string())),
+        );
+        if origins.is_empty() {
+            // The report names the incomplete pins. A wait for them would only end with the timeout of the peers.
+            let lacking = cids.extract_if(.., |cid| self.incomplete.contains(cid));
+            self.account.without_source += lacking.count() as u64;
+        } else if !job.mode.dry_run {
+            self.account.from_origins += cids.len() as u64;
+        }
+        report.imported = cids.iter().map(|cid| cid.to_bytes().into()).collect();
         self.account.add_sent(report);
         Ok(true)
     }
