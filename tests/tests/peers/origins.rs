@@ -49,7 +49,7 @@ pub(crate) fn both_nodes_fetch_from_gateway() {
                 assert!(read(&own.client(), cid.parse().unwrap()).await == bytes);
             }
 
-            // Without the new origin, the search would last for minutes.
+            // A new origin ends a search that would last for minutes.
             let (cid, _) = add_file(&old, &peer.dir, &[]);
             ctl(peer, &["pin", "add", &cid]);
             peer.wait_for_ctl(&["status", &cid], "PINNING").await;

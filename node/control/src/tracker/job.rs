@@ -470,6 +470,9 @@ impl JobContext {
         let mut request = pin_request(spec, mode);
         // Kubo reports no progress of an update.
         request.update_from.take_if(|_| is_repeated);
+        if request.update_from.is_some() && !ipfs.has_member_source() {
+            job.received.has_uncounted.store(true, Ordering::Relaxed);
+        }
         ipfs.pin(request, Box::new(report)).await?;
         // Only the request that completes the pin knows its size.
         let size = own_bytes.load(Ordering::Relaxed);

@@ -3,11 +3,7 @@
 use std::{convert::Infallible, time::Duration};
 
 use ipfs_cluster_ipfs::{connect_origins, copy::Origins};
-use ipfs_cluster_protocol::{
-    pin::PinSpec,
-    reconcile::Desired,
-    state::{StateRead, query::TenantFetch},
-};
+use ipfs_cluster_protocol::{pin::PinSpec, reconcile::Desired, state::StateRead};
 use tokio::time::sleep;
 
 use super::{JobContext, job::Job, received::ReceivedContent, tenant_pins::WantedPin};
@@ -21,43 +17,26 @@ const RECONNECT_INTERVAL_MAX: Duration = Duration::from_secs(20);
 impl JobContext {
     /// Keeps a job connected to the origins of its pin, and gives it new ones. Returns if the pin has got another size limit.
     pub(super) async fn follow_pin(&self, job: &Job, spec: &PinSpec, origins: &Origins) {
-        let (mut used, mut seen) = (spec.origins.clone(), None);
-        loop {
-            let changed = async {
-                loop {
-                    let (mut now, of_tenants) = self.read_after_pause(job).await;
-                    // The rest of a quota changes with each other pin.
-                    let has_quota = of_tenants.as_ref().is_some_and(|it| it.bytes_max.is_some());
-                    if now.needs_size()
-                        && (now.placement().max_size, has_quota)
-                            != (spec.placement().max_size, job.quota.is_some())
-                    {
-                        return None;
-                    }
-                    // The name in an origin of a tenant can have other addresses each time.
-                    let claimed = of_tenants.as_ref().map(|it| it.origins.clone());
-                    let listed = Some((now.origins.clone(), claimed));
-                    if seen != listed {
-                        seen = listed;
-                        self.add_origins(&mut now, of_tenants.as_ref()).await;
-                        if !now.origins.iter().all(|new| used.contains(new)) {
-                            return Some(now.origins);
-                        }
-                    }
-                }
-            };
-            let changed = tokio::select! {
-                biased;
-                never = self.stay_connected(&used, &job.received) => match never {},
-                changed = Box::pin(changed) => changed,
-            };
-            let Some(addresses) = changed else { return };
+        let mut used = spec.origins.clone();
+        while let Some(addresses) = tokio::select! {
+            biased;
+            never = self.stay_connected(&used, &job.received) => match never {},
+            changed = Box::pin(self.wait_for_change(job, spec, &used)) => changed,
+        } {
             used = addresses;
             origins.replace(&*self.parts.ipfs, &self.gateways, spec.cid, &used);
         }
     }
 
-    async fn read_after_pause(&self, job: &Job) -> (Box<PinSpec>, Option<TenantFetch>) {
+    /// Waits for a pause in which the pin has a new origin, and returns all. Returns `None` for another size limit.
+    ///
+    /// Only the operator's origins count as new. With theirs, tenants could restart a shared fetch without end.
+    async fn wait_for_change(
+        &self,
+        job: &Job,
+        old: &PinSpec,
+        used: &[String],
+    ) -> Option<Vec<String>> {
         let (seq, member_no) = (job.seq, job.member_no);
         let read = move |state: &dyn StateRead| WantedPin::read(state, member_no, seq);
         loop {
@@ -65,9 +44,19 @@ impl JobContext {
             sleep(PAUSE).await;
             if job.received.blocks() == before
                 && let Ok(wanted) = self.parts.state.read(read).await
-                && let Desired::Hold { spec, .. } = wanted.desired
+                && let Desired::Hold { mut spec, .. } = wanted.desired
             {
-                return (spec, wanted.of_tenants);
+                let of_tenants = wanted.of_tenants.as_ref();
+                // The rest of a quota changes with each other pin.
+                let has_quota = of_tenants.is_some_and(|it| it.bytes_max.is_some());
+                let limits = (spec.placement().max_size, has_quota);
+                if spec.needs_size() && limits != (old.placement().max_size, job.quota.is_some()) {
+                    return None;
+                }
+                if !spec.origins.iter().all(|new| used.contains(new)) {
+                    self.add_origins(&mut spec, of_tenants).await;
+                    return Some(spec.origins);
+                }
             }
         }
     }

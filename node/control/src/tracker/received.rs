@@ -25,6 +25,8 @@ pub(super) struct ReceivedContent {
     pub(super) waits: AtomicBool,
     /// Whether the job fetches blocks, instead of hashing the stored ones.
     pub(super) fetches: AtomicBool,
+    /// Whether a request may have blocks that `blocks` does not count.
+    pub(super) has_uncounted: AtomicBool,
     /// Whether a request has succeeded, so that further ones only walk the same blocks again.
     is_whole: AtomicBool,
     repetitions: Notify,
@@ -33,6 +35,11 @@ pub(super) struct ReceivedContent {
 impl ReceivedContent {
     pub(super) fn blocks(&self) -> u64 {
         self.blocks.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the end of the attempt would leave no block to a garbage collection of Kubo.
+    pub(super) fn is_empty(&self) -> bool {
+        self.blocks() == 0 && !self.has_uncounted.load(Ordering::Relaxed)
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -53,6 +60,7 @@ impl ReceivedContent {
     /// A request of Kubo misses a block that arrives under another CID, or while its search begins.
     pub(super) fn repeat(&self) {
         if !self.is_whole.load(Ordering::Relaxed) {
+            self.has_uncounted.store(true, Ordering::Relaxed);
             self.blocks.store(0, Ordering::Relaxed);
             self.repetitions.notify_waiters();
         }

@@ -1,9 +1,6 @@
 //! Work of the tracker on a single pin: updates the status table, and schedules or ends jobs.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use ipfs_cluster_protocol::{
     api::failure::PinFailure,
@@ -231,24 +228,28 @@ impl Reconciler {
                 let failures = self.tasks.get(&seq).map_or(1, |task| task.failures);
                 self.schedule_retry(seq, failures);
             }
-        } else if matches!(trigger, Trigger::Changed(_))
-            && (self.is_waiting(seq)
-                || ((needs_size || !spec.origins.is_empty()) && self.is_searching(seq)))
-        {
+        } else if matches!(trigger, Trigger::Changed(_)) {
             // A change ends the delay of a retry, and may have added an origin.
-            self.schedule(seq, goal, kind, PinPhase::PinQueued);
+            let may_have_origins = needs_size || !spec.origins.is_empty();
+            if self.is_waiting(seq)
+                || may_have_origins && self.fetch_of(seq).is_some_and(ReceivedContent::is_empty)
+            {
+                self.schedule(seq, goal, kind, PinPhase::PinQueued);
+            } else if may_have_origins
+                && self.phase(seq) == Some(PinPhase::PinError)
+                && self.fetch_of(seq).is_some()
+            {
+                // The job takes the origin itself, and clients must wait for its result.
+                self.set_phase(seq, PinPhase::Pinning);
+            }
         }
     }
 
-    /// Returns whether a job has to fetch a pin, and has not yet asked the node for it. Later, the job follows changes itself.
-    fn is_searching(&self, seq: PinSeq) -> bool {
-        self.tasks.get(&seq).is_some_and(|task| {
-            let fetches = |job: &RunningJob| job.priority != Priority::Local;
-            let has_asked =
-                |r: &Arc<ReceivedContent>| r.fetches.load(Ordering::Relaxed) || r.blocks() > 0;
-            task.running.as_ref().is_some_and(fetches)
-                && !task.received.as_ref().is_some_and(has_asked)
-        })
+    /// Returns the progress of the job that fetches a pin.
+    fn fetch_of(&self, seq: PinSeq) -> Option<&ReceivedContent> {
+        let task = self.tasks.get(&seq)?;
+        let fetches = task.running.as_ref()?.priority != Priority::Local;
+        task.received.as_deref().filter(|_| fetches)
     }
 
     /// Returns whether a job with this goal waits or runs.

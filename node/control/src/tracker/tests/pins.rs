@@ -221,22 +221,36 @@ async fn origin_is_dialed_again_only_while_no_block_arrives() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_origin_is_dialed_and_ends_no_request_to_kubo() {
-    // An update reports no block.
-    for arrivals in [0, 30].map(Duration::from_secs) {
+async fn new_origin_is_dialed_and_ends_no_request_that_may_have_blocks() {
+    let seconds = Duration::from_secs;
+    for (arrivals, base, is_retry, ends) in [
+        (30, None, false, false),
+        (30, None, true, false),
+        // Kubo reports no block of an update.
+        (0, Some(cid(2)), false, false),
+        (0, None, false, true),
+        (0, None, true, true),
+    ] {
         let mut peer = Peer::start().await;
-        peer.node.set_slow(cid(1), arrivals);
+        peer.pin(2).await;
+        peer.until_phase(2, PinPhase::Pinned).await;
+        peer.node.set_slow(cid(1), seconds(arrivals));
         peer.node.set_dead(cid(1));
-        peer.pin(1).await;
-        tokio::time::sleep(Duration::from_secs(10)).await;
         let mut spec = PinSpec::new(cid(1), Replication::new(1, 1).unwrap());
+        spec.pin_update = base;
+        peer.pin_as(spec.clone(), IfRev::Any).await;
+        let fetches = 1 + usize::from(is_retry);
+        peer.until(|| peer.node.fetches(cid(1)) == fetches).await;
+        tokio::time::sleep(seconds(10)).await;
         spec.origins = vec![format!("/ip4/127.0.0.1/tcp/1/p2p/{}", member(3))];
         peer.pin_as(spec, IfRev::Any).await;
         // The blocks have ended, but the request has not failed yet.
-        tokio::time::sleep(Duration::from_secs(90)).await;
-        assert_eq!(peer.node.fetches(cid(1)), 1);
-        assert!(peer.node.dials() > 0);
-        assert_eq!(peer.phase(1).await, Some(PinPhase::Pinning));
+        tokio::time::sleep(seconds(90)).await;
+        let case = format!("{arrivals} {base:?} {is_retry}");
+        let expected = fetches + usize::from(ends);
+        assert_eq!(peer.node.fetches(cid(1)), expected, "{case}");
+        assert!(peer.node.dials() > 0, "{case}");
+        assert_eq!(peer.phase(1).await, Some(PinPhase::Pinning), "{case}");
     }
 }
 
