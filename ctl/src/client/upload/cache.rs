@@ -14,8 +14,11 @@ use crate::client::ExactEntry;
 /// Part of the checksum, so that a cache of another format counts as damaged.
 const FORMAT: &str = "file cache 1";
 
-/// Size that marks an entry as a dispute.
+/// Sizes that mark the former CID of a file that differs from it, and of a file that an incomplete version lacks.
 const DISPUTED: u64 = u64::MAX;
+const LACKING: u64 = u64::MAX - 1;
+/// Number of entries from which on a cache takes no more of lacking files. Each file that changes leaves one.
+const INHERITED_MAX: usize = 1 << 20;
 
 pub(super) type Key = [u8; 16];
 
@@ -69,8 +72,8 @@ impl Keys {
     }
 }
 
-/// Converts between the key of a file and that of its dispute, which no upload takes for a part of the version.
-fn dispute_key(key: &Key) -> Key {
+/// Converts between the key of a file and that of its former CID, which no upload takes for a part of the version.
+fn former_key(key: &Key) -> Key {
     key.map(|byte| !byte)
 }
 
@@ -104,26 +107,32 @@ impl FileCache {
 
     /// Returns the CID that a file has had in this state.
     pub(super) fn expected(&self, key: &Key) -> Option<Cid> {
-        self.get(key)
-            .map(|root| root.cid)
-            .or_else(|| self.disputed(key))
+        Some(self.get(key).or_else(|| self.get(&former_key(key)))?.cid)
     }
 
-    /// Returns the earlier CID of a file that has been found to differ from it.
+    /// Returns the former CID of a file that has been found to differ from it.
     pub(super) fn disputed(&self, key: &Key) -> Option<Cid> {
-        Some(self.get(&dispute_key(key))?.cid)
+        let former = self.get(&former_key(key))?;
+        (former.dag_size == DISPUTED).then_some(former.cid)
     }
 
     pub(super) fn dispute(&mut self, key: &Key, expected: Cid) {
+        self.entries.remove(key);
         let entry = (DISPUTED, expected.to_bytes().into());
-        self.entries.insert(dispute_key(key), entry);
+        self.entries.insert(former_key(key), entry);
     }
 
-    /// Takes over the disputes of another cache about the files that this one lacks.
-    pub(super) fn inherit_disputes(&mut self, earlier: &Self) {
-        for (key, entry) in &earlier.entries {
-            if entry.0 == DISPUTED && !self.entries.contains_key(&dispute_key(key)) {
-                self.entries.insert(*key, entry.clone());
+    /// Remembers what an earlier cache expects of the files that this one lacks.
+    pub(super) fn inherit(&mut self, earlier: &Self) {
+        for (key, (size, cid)) in &earlier.entries {
+            let (key, mark) = match *size {
+                DISPUTED | LACKING => (*key, *size),
+                _ => (former_key(key), LACKING),
+            };
+            if (mark == DISPUTED || self.entries.len() < INHERITED_MAX)
+                && !self.entries.contains_key(&former_key(&key))
+            {
+                self.entries.entry(key).or_insert((mark, cid.clone()));
             }
         }
     }

@@ -23,7 +23,7 @@ use ipfs_cluster_protocol::{
 use tokio::{io::AsyncReadExt, sync::mpsc, task::yield_now};
 
 use super::{
-    Events, FileCache, FileProblem, OnEvent, SMALL_BYTES, Source, UploadEvent, cache::Keys,
+    Events, FileCache, FileProblem, OnEvent, SMALL_BYTES, Source, UploadEvent, cache::Keys, lock,
     source::unreadable,
 };
 use crate::client::{EntryContent, Error, ExactEntry};
@@ -212,12 +212,6 @@ impl<'a, 'e> Import<'a, 'e> {
                 "no file is readable; check the permissions and the disk",
             ));
         }
-        // A file that the pass has left out may still differ.
-        if let (true, Some(found), Some(earlier)) =
-            (self.is_incomplete, &mut self.found, self.earlier)
-        {
-            found.inherit_disputes(earlier);
-        }
         if self.params.wrap_with_directory {
             tree.wrap(self.params.tuning.attributes(Attributes::default()));
         }
@@ -273,6 +267,7 @@ impl<'a, 'e> Import<'a, 'e> {
             && source.is_some_and(Source::has_reliable_stamp)
         {
             found.dispute(&key, expected);
+            lock(&self.events.disputes).insert(key, expected);
             change = Some(FileProblem::Differs(expected));
         }
         // After a failed write, the cache keeps the next version from the damaged bytes of the disk.

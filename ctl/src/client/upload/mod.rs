@@ -7,12 +7,12 @@ mod steps;
 mod whole;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     os::unix::ffi::OsStrExt,
     path::{self, PathBuf},
     sync::{
-        Mutex, PoisonError,
+        Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -171,6 +171,12 @@ struct Events<'a> {
     receiver: Mutex<OnEvent<'a>>,
     results: AtomicUsize,
     problems: Mutex<BTreeSet<(PathBuf, String)>>,
+    /// Former CIDs of the files that differ in any pass.
+    disputes: Mutex<BTreeMap<cache::Key, Cid>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl<'a> Events<'a> {
@@ -179,11 +185,12 @@ impl<'a> Events<'a> {
             receiver: receiver.into(),
             results: AtomicUsize::new(0),
             problems: Mutex::default(),
+            disputes: Mutex::default(),
         }
     }
 
     fn send(&self, event: UploadEvent) -> Result<(), Error> {
-        self.receiver.lock().unwrap_or_else(PoisonError::into_inner)(event)
+        lock(&self.receiver)(event)
     }
 
     fn retry(&self, error: &Error) -> Result<(), Error> {
@@ -202,11 +209,7 @@ impl<'a> Events<'a> {
         let Source::File(path, ..) = source else {
             return Ok(());
         };
-        let is_new = self
-            .problems
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert((path.clone(), problem.to_string()));
+        let is_new = lock(&self.problems).insert((path.clone(), problem.to_string()));
         match is_new {
             true => self.send(UploadEvent::Problem(path.clone(), problem)),
             false => Ok(()),
@@ -402,7 +405,6 @@ impl Client {
             let (passes, path) = (attempts.begin(), format!("/uploads?{}", job.query()));
             let mut import = Import::new(&job.params, events)?;
             (import.known, import.earlier) = (known, earlier);
-            import.is_incomplete = job.goal.is_incomplete();
             import.found = is_folder.then(FileCache::default);
             let mut start = import.describe(&job.entries);
             (start.key, start.resume) = (key, resume);
@@ -437,7 +439,7 @@ impl Client {
             read_bytes += import.read_bytes;
             let may_repeat = attempts.end(import.read_bytes);
             let error = match result {
-                Ok(root) => return Ok(Some(steps.report(root, read_bytes, import.found))),
+                Ok(root) => return Ok(Some(steps.report(root, read_bytes, import, &job.goal))),
                 Err(error) => error,
             };
             match error.status() {

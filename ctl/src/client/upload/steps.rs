@@ -24,7 +24,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Events, FileCache, SMALL_BYTES, UploadReport};
+use super::{Events, SMALL_BYTES, UploadGoal, UploadReport, import::Import};
 use crate::client::{Client, Error};
 
 /// Maximum size of a request with several blocks in bytes. It is the default limit of nginx.
@@ -143,9 +143,14 @@ impl Steps<'_, '_> {
         &self,
         root: Cid,
         read_bytes: u64,
-        found: Option<FileCache>,
+        import: Import<'_, '_>,
+        goal: &UploadGoal,
     ) -> UploadReport {
-        let mut cache = found.unwrap_or_default();
+        let mut cache = import.found.unwrap_or_default();
+        let is_incomplete = import.is_incomplete || goal.is_incomplete();
+        if let Some(earlier) = import.earlier.filter(|_| is_incomplete) {
+            cache.inherit(earlier);
+        }
         cache.root = root.to_bytes();
         UploadReport {
             root,

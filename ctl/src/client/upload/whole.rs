@@ -4,7 +4,7 @@ use std::{
     io,
     mem::{replace, take},
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     task::{Context, Poll, ready},
 };
 
@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use super::{
     Events, FileProblem, Source, UploadEvent, UploadGoal, UploadJob, UploadReport, import::Import,
-    source::unreadable,
+    lock, source::unreadable,
 };
 use crate::client::{Client, EntryContent, Error, ExactEntry};
 
@@ -51,8 +51,7 @@ fn watch(mut exact: ExactEntry, must_stay: bool, findings: &Findings) -> ExactEn
 
 impl Watched {
     fn note(&self, finding: Result<(Source, FileProblem), Error>) {
-        let mut findings = self.findings.lock().unwrap_or_else(PoisonError::into_inner);
-        findings.push(finding);
+        lock(&self.findings).push(finding);
     }
 
     fn check_at_end(&mut self) -> io::Result<()> {
@@ -104,6 +103,9 @@ impl Client {
         // An older peer would ignore the folder, and pin the content.
         if let UploadGoal::Folder(name, options) = &mut job.goal {
             self.folder(name).await?;
+            for (key, expected) in take(&mut *lock(&events.disputes)) {
+                job.cache.dispute(&key, expected);
+            }
             let mut import = Import::new(&job.params, events)?;
             import.earlier = Some(&job.cache);
             import.note_disputes(&job.entries)?;
@@ -119,7 +121,7 @@ impl Client {
         let entries = job.entries.into_iter();
         let entries = entries.map(|exact| watch(exact, must_stay, &findings));
         let root = self.send_whole(entries.collect(), query, events).await;
-        for finding in take(&mut *findings.lock().unwrap_or_else(PoisonError::into_inner)) {
+        for finding in take(&mut *lock(&findings)) {
             let (source, problem) = finding?;
             events.problem(&source, problem)?;
         }

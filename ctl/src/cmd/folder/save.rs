@@ -279,7 +279,7 @@ impl CommandContext {
         if round > 1 && before.is_some() {
             (params.options, version.retention) = Default::default();
         }
-        let retention = version.retention;
+        let (retention, lacks_files) = (version.retention, version.is_incomplete);
         let mut job = UploadJob::new(
             tree.uploads,
             params,
@@ -289,7 +289,7 @@ impl CommandContext {
         args.read_cache(before.as_ref(), &mut job);
         let mut show = |event| match event {
             // An incomplete version ends no other one.
-            UploadEvent::Pinning { is_incomplete, .. } if is_incomplete => Ok(()),
+            UploadEvent::Pinning { is_incomplete, .. } if is_incomplete || lacks_files => Ok(()),
             UploadEvent::Pinning { root, .. } => expiry.announce(root, &display.bar),
             event => display.show(&event),
         };

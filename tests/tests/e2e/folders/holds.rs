@@ -135,12 +135,12 @@ fn file_that_differs_with_the_same_times_keeps_all_versions() {
         bytes.extend(Sha256::digest([b"file cache 1", &bytes[..]].concat()));
         fs::write(&cache, bytes).unwrap();
 
-        let steps = ["read all", "lose cache", "lack file", "next"];
+        symlink("nowhere", peer.dir.join("data/gone")).unwrap();
+        let steps = ["lack file", "read all", "lose cache", "lack file", "next"];
         for (number, step) in (2..).zip(steps) {
             write(peer, "data/log", number.to_string());
             let mut flags = if step == "read all" { "--read-all" } else { "" };
             if step == "lack file" {
-                symlink("nowhere", peer.dir.join("data/gone")).unwrap();
                 flags = "--dereference-symlinks --ignore db";
             }
             let (code, printed) = user.run(peer, &format!("folder save data photos {flags}"));
