@@ -139,11 +139,12 @@ fn file_that_differs_with_the_same_times_keeps_all_versions() {
         let steps = ["lack file", "read all", "lose cache", "lack file", "next"];
         for (number, step) in (2..).zip(steps) {
             write(peer, "data/log", number.to_string());
-            let mut flags = if step == "read all" { "--read-all" } else { "" };
-            if step == "lack file" {
-                flags = "--dereference-symlinks --ignore db";
-            }
-            let (code, printed) = user.run(peer, &format!("folder save data photos {flags}"));
+            let flags = match step {
+                "read all" => "--read-all ",
+                "lack file" => "--dereference-symlinks --ignore db ",
+                _ => "",
+            };
+            let (code, printed) = user.run(peer, &format!("folder save {flags}data photos"));
             let is_named = printed.contains("data/db differs from an earlier version");
             assert!(
                 code == 4
