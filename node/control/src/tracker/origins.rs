@@ -15,7 +15,7 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 const RECONNECT_INTERVAL_MAX: Duration = Duration::from_secs(20);
 
 impl JobContext {
-    /// Keeps a job connected to the origins of its pin, and gives it new ones. Returns if the pin has got another size limit.
+    /// Keeps a job connected to the origins of its pin, and gives it new ones. Returns if the pin has got a stricter size limit.
     pub(super) async fn follow_pin(&self, job: &Job, spec: &PinSpec, origins: &Origins) {
         let mut used = spec.origins.clone();
         while let Some(addresses) = tokio::select! {
@@ -28,7 +28,7 @@ impl JobContext {
         }
     }
 
-    /// Waits for a pause in which the pin has a new origin, and returns all. Returns `None` for another size limit.
+    /// Waits for a pause in which the pin has a new origin, and returns all. Returns `None` for a stricter size limit.
     ///
     /// Only the operator's origins count as new. With theirs, tenants could restart a shared fetch without end.
     async fn wait_for_change(
@@ -47,10 +47,11 @@ impl JobContext {
                 && let Desired::Hold { mut spec, .. } = wanted.desired
             {
                 let of_tenants = wanted.of_tenants.as_ref();
-                // The rest of a quota changes with each other pin.
+                let limit = |spec: &PinSpec| spec.placement().max_size.unwrap_or(u64::MAX);
                 let has_quota = of_tenants.is_some_and(|it| it.bytes_max.is_some());
-                let limits = (spec.placement().max_size, has_quota);
-                if spec.needs_size() && limits != (old.placement().max_size, job.quota.is_some()) {
+                let is_stricter = limit(&spec) < limit(old) || limit(old) == u64::MAX && has_quota;
+                // Other changes wait for the next attempt, because tenants can cause them at will.
+                if is_stricter && job.quota.is_none() && spec.needs_size() {
                     return None;
                 }
                 if !spec.origins.iter().all(|new| used.contains(new)) {

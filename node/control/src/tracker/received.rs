@@ -60,8 +60,8 @@ impl ReceivedContent {
     /// A request of Kubo misses a block that arrives under another CID, or while its search begins.
     pub(super) fn repeat(&self) {
         if !self.is_whole.load(Ordering::Relaxed) {
-            self.has_uncounted.store(true, Ordering::Relaxed);
-            self.blocks.store(0, Ordering::Relaxed);
+            let had_blocks = self.blocks.swap(0, Ordering::Relaxed) > 0;
+            self.has_uncounted.fetch_or(had_blocks, Ordering::Relaxed);
             self.repetitions.notify_waiters();
         }
     }

@@ -235,7 +235,7 @@ impl Reconciler {
                 || may_have_origins && self.fetch_of(seq).is_some_and(ReceivedContent::is_empty)
             {
                 self.schedule(seq, goal, kind, PinPhase::PinQueued);
-            } else if may_have_origins
+            } else if !spec.origins.is_empty()
                 && self.phase(seq) == Some(PinPhase::PinError)
                 && self.fetch_of(seq).is_some()
             {
