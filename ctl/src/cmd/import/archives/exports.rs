@@ -363,8 +363,11 @@ impl PinImport<'_> {
                     Ok(_) if self.families.contains_key(&root.cid) => {}
                     Ok(new) => bytes = new.max(exported.size),
                     Err(lack) => {
-                        let line =
-                            format!("incomplete: {} {}: {lack}", root.cid, exported.pin.name);
+                        let state = match self.job.options.origins.is_empty() {
+                            true => "incomplete",
+                            false => "needs the origins",
+                        };
+                        let line = format!("{state}: {} {}: {lack}", root.cid, exported.pin.name);
                         self.uploader
                             .bar
                             .suspend(|| eprintln!("{}", printable(&line)));
