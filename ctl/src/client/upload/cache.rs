@@ -8,13 +8,13 @@ use ipfs_cluster_protocol::{
 };
 use sha2::{Digest, Sha256};
 
-use super::Source;
+use super::{Source, disputes::Disputes};
 use crate::client::ExactEntry;
 
 /// Part of the checksum, so that a cache of another format counts as damaged.
 const FORMAT: &str = "file cache 1";
 
-/// Sizes that mark the former CID of a file that differs from it, and of a file that an incomplete version lacks.
+/// Sizes that mark a dispute in the stored form, and the former CID of a file that an incomplete version lacks.
 const DISPUTED: u64 = u64::MAX;
 const LACKING: u64 = u64::MAX - 1;
 /// Number of entries from which on a cache takes no more of lacking files. Each file that changes leaves one.
@@ -30,6 +30,7 @@ pub struct FileCache {
     pub(super) root: Vec<u8>,
     /// Sizes of the DAGs and binary CIDs.
     entries: HashMap<Key, (u64, Box<[u8]>)>,
+    pub(super) disputes: Disputes,
 }
 
 impl fmt::Debug for FileCache {
@@ -110,29 +111,16 @@ impl FileCache {
         Some(self.get(key).or_else(|| self.get(&former_key(key)))?.cid)
     }
 
-    /// Returns the former CID of a file that has been found to differ from it.
-    pub(super) fn disputed(&self, key: &Key) -> Option<Cid> {
-        let former = self.get(&former_key(key))?;
-        (former.dag_size == DISPUTED).then_some(former.cid)
-    }
-
-    pub(super) fn dispute(&mut self, key: &Key, expected: Cid) {
-        self.entries.remove(key);
-        let entry = (DISPUTED, expected.to_bytes().into());
-        self.entries.insert(former_key(key), entry);
-    }
-
     /// Remembers what an earlier cache expects of the files that this one lacks.
     pub(super) fn inherit(&mut self, earlier: &Self) {
         for (key, (size, cid)) in &earlier.entries {
-            let (key, mark) = match *size {
-                DISPUTED | LACKING => (*key, *size),
-                _ => (former_key(key), LACKING),
+            let key = if *size == LACKING {
+                *key
+            } else {
+                former_key(key)
             };
-            if (mark == DISPUTED || self.entries.len() < INHERITED_MAX)
-                && !self.entries.contains_key(&former_key(&key))
-            {
-                self.entries.entry(key).or_insert((mark, cid.clone()));
+            if self.entries.len() < INHERITED_MAX && !self.entries.contains_key(&former_key(&key)) {
+                self.entries.insert(key, (LACKING, cid.clone()));
             }
         }
     }
@@ -141,8 +129,14 @@ impl FileCache {
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = [&[self.root.len() as u8], &self.root[..]].concat();
-        for (key, (size, cid)) in &self.entries {
+        let mut write = |key: &Key, size: u64, cid: &[u8]| {
             bytes.extend([&key[..], &size.to_le_bytes(), &[cid.len() as u8], cid].concat());
+        };
+        for (key, (size, cid)) in &self.entries {
+            write(key, *size, cid);
+        }
+        for (key, cid) in &self.disputes.0 {
+            write(key, DISPUTED, &cid.to_bytes());
         }
         bytes.extend(checksum(&bytes));
         bytes
@@ -154,16 +148,17 @@ impl FileCache {
         let (bytes, _) = bytes
             .split_last_chunk()
             .filter(|(bytes, sum)| checksum(bytes) == **sum)?;
-        let ((root, mut rest), mut entries) = (split_cid(bytes)?, HashMap::new());
+        let ((root, mut rest), mut cache) = (split_cid(bytes)?, Self::default());
+        cache.root = root.into();
         while let Some((key, value)) = rest.split_first_chunk() {
             let (size, value) = value.split_first_chunk()?;
             let (cid, next) = split_cid(value)?;
             rest = next;
-            entries.insert(*key, (u64::from_le_bytes(*size), cid.into()));
+            match u64::from_le_bytes(*size) {
+                DISPUTED => _ = cache.disputes.0.insert(*key, Cid::from_bytes(cid).ok()?),
+                size => _ = cache.entries.insert(*key, (size, cid.into())),
+            }
         }
-        Some(Self {
-            root: root.into(),
-            entries,
-        })
+        Some(cache)
     }
 }

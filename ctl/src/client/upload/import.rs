@@ -23,7 +23,9 @@ use ipfs_cluster_protocol::{
 use tokio::{io::AsyncReadExt, sync::mpsc, task::yield_now};
 
 use super::{
-    Events, FileCache, FileProblem, OnEvent, SMALL_BYTES, Source, UploadEvent, cache::Keys, lock,
+    Events, FileCache, FileProblem, OnEvent, SMALL_BYTES, Source, UploadEvent,
+    cache::{Key, Keys},
+    lock,
     source::unreadable,
 };
 use crate::client::{EntryContent, Error, ExactEntry};
@@ -129,18 +131,6 @@ impl<'a, 'e> Import<'a, 'e> {
         }
     }
 
-    /// Names the files that an earlier pass has found to differ, without a read.
-    pub(super) fn note_disputes(&mut self, entries: &[ExactEntry]) -> Result<(), Error> {
-        entries.iter().try_for_each(|exact| {
-            let key = exact
-                .source
-                .as_ref()
-                .map(|source| self.keys.of_file(exact, source));
-            let expected = key.and_then(|key| self.earlier?.disputed(&key));
-            expected.map_or(Ok(()), |cid| self.note(exact, FileProblem::Differs(cid)))
-        })
-    }
-
     fn leaf_near(&self, source: &Source, offset: u64, attributes: Attributes) -> Option<Cid> {
         // Other chunkers find the same boundaries after a few chunks.
         let (start, len) = match self.options.chunker {
@@ -242,43 +232,42 @@ impl<'a, 'e> Import<'a, 'e> {
         exact: &mut ExactEntry,
         attributes: Attributes,
     ) -> Result<Option<DagRoot>, Error> {
-        let source = exact
-            .source
-            .as_ref()
-            .filter(|source| self.found.is_some() && source.is_settled());
+        let source = exact.source.as_ref().filter(|_| self.found.is_some());
         let key = source.map(|source| self.keys.of_file(exact, source));
-        let (root, mut change) = match key.and_then(|key| self.known?.get(&key)) {
+        let settled = key.filter(|_| source.is_some_and(Source::is_settled));
+        let (root, change) = match settled.and_then(|key| self.known?.get(&key)) {
             Some(root) => {
                 self.skipped_bytes += source.map_or(0, Source::size);
                 (root, None)
             }
             None => match self.read_stable(exact, attributes).await {
-                Ok(read) => read,
+                Ok((root, change)) => {
+                    let key = key.filter(|_| change.is_none());
+                    (root, self.compare(exact, key, root.cid).or(change))
+                }
                 Err(error) if self.found.is_none() => {
                     return Err(unreadable(&exact.entry.name, &error));
                 }
                 Err(error) => return self.note(exact, error.into()).map(|()| None),
             },
         };
-        let source = exact.source.as_ref();
-        if let (None, Some(key), Some(found)) = (&change, key, &mut self.found)
-            && let Some(expected) = self.earlier.and_then(|earlier| earlier.expected(&key))
-            && expected != root.cid
-            && source.is_some_and(Source::has_reliable_stamp)
-        {
-            found.dispute(&key, expected);
-            lock(&self.events.disputes).insert(key, expected);
-            change = Some(FileProblem::Differs(expected));
-        }
         // After a failed write, the cache keeps the next version from the damaged bytes of the disk.
-        let key = key.filter(|_| change.is_none());
-        if let Some(problem) = source.and_then(|source| source.problem(change)) {
+        let key = settled.filter(|_| change.is_none());
+        if let Some(problem) = exact.source.as_ref().and_then(|it| it.problem(change)) {
             self.note(exact, problem)?;
         }
         if let Some((found, key)) = self.found.as_mut().zip(key) {
             found.insert(key, &root);
         }
         Ok(Some(root))
+    }
+
+    /// Compares a file that has been read with its former content.
+    fn compare(&self, exact: &ExactEntry, key: Option<Key>, read: Cid) -> Option<FileProblem> {
+        let (earlier, source) = (self.earlier?, exact.source.as_ref()?);
+        let cached = key.and_then(|key| earlier.expected(&key));
+        let former = lock(&self.events.disputes).compare(source, read, cached);
+        former.map(FileProblem::Differs)
     }
 
     fn note(&mut self, exact: &ExactEntry, problem: FileProblem) -> Result<(), Error> {
@@ -513,54 +502,6 @@ mod tests {
             pass.run(&mut entries, None).await.unwrap();
             let key = pass.keys.of_file(&entries[0], &source);
             assert!(pass.is_incomplete && pass.found.unwrap().get(&key).is_some());
-        }
-    }
-
-    #[cfg(target_os = "linux")]
-    #[tokio::test]
-    async fn file_that_differs_with_the_same_stamp_is_named_until_it_is_touched() {
-        let Some(file) = super::super::source::tests::zeros_on_ext4(4096) else {
-            return eprintln!("skipped without ext4");
-        };
-        let params = AddParams::default();
-        let listed = || {
-            let meta = file.as_file().metadata().unwrap();
-            [ExactEntry::file("db", file.path().to_owned(), &meta)]
-        };
-        // The file had the content of a link when its disk was good.
-        let (mut cache, [exact]) = (FileCache::default(), listed());
-        let options = params.import_options().unwrap();
-        let good = symlink(
-            b"good",
-            &options.cid_options,
-            Attributes::default(),
-            &mut vec![],
-        );
-        let keys = Keys::new(&options, &params.tuning);
-        cache.insert(keys.of_file(&exact, exact.source.as_ref().unwrap()), &good);
-        for (step, expected) in [
-            ("cached", (0, false)),
-            ("read all", (4096, true)),
-            ("next", (4096, true)),
-            ("touched", (4096, false)),
-            ("read all", (4096, false)),
-            ("next", (0, false)),
-        ] {
-            if step == "touched" {
-                (file.as_file().set_modified(std::time::SystemTime::now())).unwrap();
-            }
-            let mut entries = listed();
-            while !entries[0].source.as_ref().unwrap().is_settled() {
-                yield_now().await;
-            }
-            let mut ignore = |_| Ok(());
-            let events = Events::new(&mut ignore);
-            let mut pass = Import::new(&params, &events).unwrap();
-            (pass.earlier, pass.found) = (Some(&cache), Some(FileCache::default()));
-            pass.known = pass.earlier.filter(|_| step != "read all");
-            pass.run(&mut entries, None).await.unwrap();
-            assert_eq!((pass.read_bytes, pass.is_incomplete), expected, "{step}");
-            cache = FileCache::from_bytes(&pass.found.unwrap().to_bytes()).unwrap();
         }
     }
 

@@ -1,14 +1,16 @@
 //! Uploads that send only what the peers lack, and continue after an interruption. See [`Client::upload`].
 
 mod cache;
+mod disputes;
 mod import;
 mod source;
 mod steps;
 mod whole;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io,
+    mem::take,
     os::unix::ffi::OsStrExt,
     path::{self, PathBuf},
     sync::{
@@ -39,6 +41,7 @@ use tokio::{sync::mpsc, time::sleep};
 pub(super) use self::source::Source;
 pub use self::{cache::FileCache, import::hash, source::has_left};
 use self::{
+    disputes::Disputes,
     import::Import,
     steps::{Steps, retrying},
 };
@@ -126,7 +129,7 @@ pub enum FileProblem {
     Unwritten(String),
     /// The file has had this other CID with the same size, times and inode. The upload has the new bytes.
     #[error(
-        "differs from an earlier version although its size and times are the same, so its disk may be damaged; `get {0}` returns the earlier content, and `touch` accepts the new one"
+        "differs from an earlier version although its size and times are the same, so its disk may be damaged; restore it with `get {0}`, or accept it with `touch`"
     )]
     Differs(Cid),
 }
@@ -171,8 +174,7 @@ struct Events<'a> {
     receiver: Mutex<OnEvent<'a>>,
     results: AtomicUsize,
     problems: Mutex<BTreeSet<(PathBuf, String)>>,
-    /// Former CIDs of the files that differ in any pass.
-    disputes: Mutex<BTreeMap<cache::Key, Cid>>,
+    disputes: Mutex<Disputes>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -381,12 +383,17 @@ impl Client {
     ) -> BoxFuture<'a, Result<UploadReport, Error>> {
         Box::pin(async move {
             let events = Events::new(on_event);
-            if job.suits_steps()
-                && let Some(report) = self.upload_in_steps(&mut job, &events).await?
-            {
-                return Ok(report);
-            }
-            self.upload_whole(job, &events).await
+            *lock(&events.disputes) = take(&mut job.cache.disputes);
+            let in_steps = match job.suits_steps() {
+                true => self.upload_in_steps(&mut job, &events).await?,
+                false => None,
+            };
+            let mut report = match in_steps {
+                Some(report) => report,
+                None => self.upload_whole(job, &events).await?,
+            };
+            report.cache.disputes = take(&mut lock(&events.disputes));
+            Ok(report)
         })
     }
 

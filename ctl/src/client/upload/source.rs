@@ -92,6 +92,18 @@ impl Source {
         }
     }
 
+    /// Returns the part of the stamp of a file that only a write or `touch` changes.
+    pub(super) fn content_stamp(&self) -> Option<Vec<u8>> {
+        let Self::File(_, Stamp { size, inode, times }, _) = self else {
+            return None;
+        };
+        Some(
+            [(*size).into(), (*inode).into(), times[0]]
+                .map(i128::to_le_bytes)
+                .concat(),
+        )
+    }
+
     pub(super) fn open(&self, offset: u64) -> io::Result<Box<dyn Read + Send>> {
         Ok(match self {
             Self::File(path, ..) => {

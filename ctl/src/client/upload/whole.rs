@@ -13,8 +13,8 @@ use ipfs_cluster_protocol::{api::query::Query, id::Cid};
 use tokio::io::{AsyncRead, ReadBuf};
 
 use super::{
-    Events, FileProblem, Source, UploadEvent, UploadGoal, UploadJob, UploadReport, import::Import,
-    lock, source::unreadable,
+    Events, FileProblem, Source, UploadEvent, UploadGoal, UploadJob, UploadReport, lock,
+    source::unreadable,
 };
 use crate::client::{Client, EntryContent, Error, ExactEntry};
 
@@ -103,13 +103,12 @@ impl Client {
         // An older peer would ignore the folder, and pin the content.
         if let UploadGoal::Folder(name, options) = &mut job.goal {
             self.folder(name).await?;
-            for (key, expected) in take(&mut *lock(&events.disputes)) {
-                job.cache.dispute(&key, expected);
+            for source in job.entries.iter().filter_map(|exact| exact.source.as_ref()) {
+                if let Some(former) = lock(&events.disputes).former_cid(source) {
+                    options.is_incomplete = true;
+                    events.problem(source, FileProblem::Differs(former))?;
+                }
             }
-            let mut import = Import::new(&job.params, events)?;
-            import.earlier = Some(&job.cache);
-            import.note_disputes(&job.entries)?;
-            options.is_incomplete |= import.is_incomplete;
         }
         events.send(UploadEvent::Pinning {
             root: None,

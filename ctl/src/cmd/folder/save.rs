@@ -166,7 +166,18 @@ impl SaveArgs {
         let read = |path: &PathBuf| FileCache::from_bytes(&fs::read(path).ok()?);
         let of_base = read(&directory.join(base.to_string()));
         job.read_all = self.read_all || of_base.is_none();
-        job.cache = of_base.or_else(|| list_caches(&directory).ok()?.iter().find_map(read))?;
+        job.cache = of_base.or_else(|| {
+            // A failing disk may be mounted at another place now.
+            let places = list_files(&[directory.parent()?.to_owned()]);
+            let is_own = |path: &PathBuf| {
+                let name = path
+                    .file_name()
+                    .and_then(|name| name.to_str()?.rsplit_once('-'));
+                name.is_some_and(|(name, _)| name == self.name)
+            };
+            let places = Vec::from_iter(places.into_iter().filter(is_own));
+            list_files(&places).iter().find_map(read)
+        })?;
         Some(())
     }
 
@@ -232,7 +243,7 @@ fn write_cache(directory: &Path, name: &str, cache: &FileCache) -> io::Result<()
         .mode(0o700)
         .create(directory)?;
     replace_file(&directory.join(name), &cache.to_bytes())?;
-    let mut others = list_caches(directory)?;
+    let mut others = list_files(&[directory.to_owned()]);
     others.retain(|path| !path.ends_with(name));
     others
         .iter()
@@ -240,11 +251,16 @@ fn write_cache(directory: &Path, name: &str, cache: &FileCache) -> io::Result<()
         .try_for_each(fs::remove_file)
 }
 
-/// Returns the latest file first.
-fn list_caches(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut paths = Vec::from_iter(fs::read_dir(directory)?.flatten().map(|file| file.path()));
+/// Returns the entries of the readable directories, the latest first.
+fn list_files(directories: &[PathBuf]) -> Vec<PathBuf> {
+    let files = directories
+        .iter()
+        .flat_map(fs::read_dir)
+        .flatten()
+        .flatten();
+    let mut paths = Vec::from_iter(files.map(|file| file.path()));
     paths.sort_by_cached_key(|path| Reverse(path.metadata().and_then(|meta| meta.modified()).ok()));
-    Ok(paths)
+    paths
 }
 
 impl CommandContext {

@@ -98,7 +98,7 @@ impl Folders<'_> {
             (
                 names,
                 "is incomplete, so no older one expires",
-                "save the folder again with one run at a time, and correct or ignore any file that \"folder save\" names",
+                "save the folder again with one run at a time, and follow the advice of \"folder save\" for each file that it names",
             ),
         ];
         let found = kinds.iter().filter(|(names, ..)| !names.is_empty());

@@ -135,16 +135,32 @@ fn file_that_differs_with_the_same_times_keeps_all_versions() {
         bytes.extend(Sha256::digest([b"file cache 1", &bytes[..]].concat()));
         fs::write(&cache, bytes).unwrap();
 
-        symlink("nowhere", peer.dir.join("data/gone")).unwrap();
-        let steps = ["lack file", "read all", "lose cache", "lack file", "next"];
+        let at = |path| peer.dir.join(path);
+        let steps = [
+            "lack file",
+            "read all",
+            "lose cache",
+            "link",
+            "move",
+            "lack file",
+            "next",
+        ];
+        symlink("nowhere", at("data/gone")).unwrap();
         for (number, step) in (2..).zip(steps) {
             write(peer, "data/log", number.to_string());
-            let flags = match step {
-                "read all" => "--read-all ",
-                "lack file" => "--dereference-symlinks --ignore db ",
-                _ => "",
-            };
-            let (code, printed) = user.run(peer, &format!("folder save {flags}data photos"));
+            let (mut flags, mut place) = ("", "data");
+            match step {
+                "lack file" => flags = "--dereference-symlinks --ignore db ",
+                "read all" => flags = "--read-all ",
+                "link" => fs::hard_link(at("data/db"), at("link")).unwrap(),
+                "move" => {
+                    place = "other/data";
+                    write(peer, "other/data/log", "moved");
+                    fs::hard_link(at("data/db"), at("other/data/db")).unwrap();
+                }
+                _ => {}
+            }
+            let (code, printed) = user.run(peer, &format!("folder save {flags}{place} photos"));
             let is_named = printed.contains("data/db differs from an earlier version");
             assert!(
                 code == 4
@@ -160,6 +176,8 @@ fn file_that_differs_with_the_same_times_keeps_all_versions() {
         }
         let file = fs::File::open(peer.dir.join("data/db")).unwrap();
         file.set_modified(SystemTime::now()).unwrap();
-        assert_eq!(save(&user, peer, "")["incomplete"], false);
+        for flags in ["", "--read-all "] {
+            assert_eq!(save(&user, peer, flags)["incomplete"], false);
+        }
     });
 }
