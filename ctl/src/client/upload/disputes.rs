@@ -31,8 +31,8 @@ impl Disputes {
         cached: Option<Cid>,
     ) -> Option<Cid> {
         let key = key_of(source)?;
-        let former = self.0.remove(&key).or(cached);
-        let former = former.filter(|former| *former != read && source.has_reliable_stamp())?;
+        let cached = cached.filter(|cached| *cached != read && source.has_reliable_stamp());
+        let former = self.0.remove(&key).or(cached).filter(|cid| *cid != read)?;
         self.0.insert(key, former);
         Some(former)
     }

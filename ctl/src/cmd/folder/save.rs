@@ -158,27 +158,29 @@ impl SaveArgs {
     }
 
     /// Gives a job the cache of the newest version. Without that, the job compares all files with the latest cache.
-    fn read_cache(&self, folder: Option<&FolderInfo>, job: &mut UploadJob) -> Option<()> {
-        let (base, directory) = (
-            target_root(&folder?.newest.target)?,
-            self.cache_directory().ok()?,
-        );
+    fn read_cache(&self, folder: Option<&FolderInfo>, job: &mut UploadJob) {
+        let Ok(directory) = self.cache_directory() else {
+            return;
+        };
         let read = |path: &PathBuf| FileCache::from_bytes(&fs::read(path).ok()?);
-        let of_base = read(&directory.join(base.to_string()));
+        let base = folder.and_then(|folder| target_root(&folder.newest.target));
+        let of_base = base.and_then(|base| read(&directory.join(base.to_string())));
         job.read_all = self.read_all || of_base.is_none();
-        job.cache = of_base.or_else(|| {
+        let latest = || {
             // A failing disk may be mounted at another place now.
-            let places = list_files(&[directory.parent()?.to_owned()]);
-            let is_own = |path: &PathBuf| {
-                let name = path
+            let mut places = list_files(directory.parent()?);
+            places.retain(|place| {
+                let name = place
                     .file_name()
                     .and_then(|name| name.to_str()?.rsplit_once('-'));
                 name.is_some_and(|(name, _)| name == self.name)
-            };
-            let places = Vec::from_iter(places.into_iter().filter(is_own));
-            list_files(&places).iter().find_map(read)
-        })?;
-        Some(())
+            });
+            places.sort_by_key(|place| *place != directory);
+            places
+                .iter()
+                .find_map(|place| list_files(place).iter().find_map(read))
+        };
+        job.cache = of_base.or_else(latest).unwrap_or_default();
     }
 
     fn keep_cache(&self, report: &UploadReport) {
@@ -243,7 +245,7 @@ fn write_cache(directory: &Path, name: &str, cache: &FileCache) -> io::Result<()
         .mode(0o700)
         .create(directory)?;
     replace_file(&directory.join(name), &cache.to_bytes())?;
-    let mut others = list_files(&[directory.to_owned()]);
+    let mut others = list_files(directory);
     others.retain(|path| !path.ends_with(name));
     others
         .iter()
@@ -251,13 +253,9 @@ fn write_cache(directory: &Path, name: &str, cache: &FileCache) -> io::Result<()
         .try_for_each(fs::remove_file)
 }
 
-/// Returns the entries of the readable directories, the latest first.
-fn list_files(directories: &[PathBuf]) -> Vec<PathBuf> {
-    let files = directories
-        .iter()
-        .flat_map(fs::read_dir)
-        .flatten()
-        .flatten();
+/// Returns the entries of a directory, the latest first, or none if it is unreadable.
+fn list_files(directory: &Path) -> Vec<PathBuf> {
+    let files = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut paths = Vec::from_iter(files.map(|file| file.path()));
     paths.sort_by_cached_key(|path| Reverse(path.metadata().and_then(|meta| meta.modified()).ok()));
     paths

@@ -174,6 +174,11 @@ fn file_that_differs_with_the_same_times_keeps_all_versions() {
                 fs::remove_file(cache.with_file_name(cid)).unwrap();
             }
         }
+        // The first version of a tenant has the same root, and so replaces the cache.
+        let tenant = user.tenant(peer, "alice", "");
+        for user in [&tenant, &user] {
+            assert_eq!(user.run(peer, "folder save data photos").0, 4);
+        }
         let file = fs::File::open(peer.dir.join("data/db")).unwrap();
         file.set_modified(SystemTime::now()).unwrap();
         for flags in ["", "--read-all "] {
