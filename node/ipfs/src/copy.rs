@@ -3,7 +3,7 @@
 //! **Invariants:** the source is untrusted, so the node stores only blocks that match their CIDs. A
 //! copy requests no block that the node has, and so continues after an interruption.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem::take, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -92,7 +92,7 @@ pub async fn copy_dag(
     loop {
         // Blocks that arrive during a write share the next one, and thus its sync.
         if writes.is_empty() && !unwritten.is_empty() {
-            writes.push(upload.put(std::mem::take(&mut unwritten)));
+            writes.push(upload.put(take(&mut unwritten)));
             unwritten_bytes = 0;
         }
         while fetches.len() < CONCURRENT_FETCHES
@@ -292,18 +292,30 @@ impl Origins {
                 _ = sources.changed() => {}
             }
         }
-        let ended = &CancellationToken::new();
-        let request = || request().inspect(|_| ended.cancel());
-        let copy = async {
-            loop {
-                tokio::select! {
-                    biased;
-                    _ = sources.changed() => {}
-                    copied = self.copy(node, part, &mut progress, ended) => return copied,
+        let mut may_repeat = true;
+        loop {
+            let (ended, mut repeats) = (&CancellationToken::new(), false);
+            let request = || request().inspect(|_| ended.cancel());
+            let copy = async {
+                let copied = loop {
+                    tokio::select! {
+                        biased;
+                        _ = sources.changed() => {}
+                        copied = self.copy(node, part, &mut progress, ended) => break copied,
+                    }
+                };
+                // While no request ran, a collection of Kubo can have removed blocks. The next one gets a copy, too.
+                repeats = copied.is_ok() && ended.is_cancelled() && take(&mut may_repeat);
+                match repeats {
+                    true => Err(IpfsError::NotFound(part.root.to_string())),
+                    false => copied,
                 }
+            };
+            let result = Box::pin(with_copy(request, copy, &is_final)).await;
+            if !repeats {
+                return result;
             }
-        };
-        Box::pin(with_copy(request, copy, is_final)).await
+        }
     }
 
     /// Copies from the present gateways. Fails only after the request has `ended`, because further ones can come.
@@ -491,6 +503,29 @@ mod tests {
     #[tokio::test]
     async fn running_pin_outlasts_outage_of_its_gateway() {
         tokio::join!(pin_during_outage(false), pin_during_outage(true));
+    }
+
+    #[tokio::test]
+    async fn copy_that_outlasts_its_request_runs_once_more() {
+        let dir = tempfile::tempdir().unwrap();
+        let node = embedded_node(dir.path()).await;
+        let server = ScriptedServer::new(|_| plain(200, "data"));
+        let gateways = OriginGateways::new(Arc::new(ScriptedConnect(server)));
+        let options = ImportOptions {
+            raw_leaves: true,
+            ..ImportOptions::default()
+        };
+        let root = import_file(&"data".into(), &options).0.cid;
+        let copied = gateways.source(&[origin("http://gw.test").unwrap()]);
+        let origins = Origins(watch::Sender::new(Sources::Copied(copied.map(Arc::new))));
+        let (mut copies, requests) = (0, Mutex::new(0..));
+        let request = || match requests.lock().next() {
+            Some(2) => ready(Ok(())),
+            _ => ready(Err(IpfsError::Stalled(Duration::ZERO))),
+        };
+        let part = DagPart::new(root, PinDepth::All);
+        let pinned = origins.pin(&*node, part, request, |_| copies += 1, |_| false);
+        assert_eq!((pinned.await, copies), (Ok(()), 2));
     }
 
     #[tokio::test]
