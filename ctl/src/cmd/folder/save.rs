@@ -157,16 +157,16 @@ impl SaveArgs {
             .join(format!("{}-{place}", self.name)))
     }
 
-    /// Gives a job the cache of the newest version. Without that, the job compares all files with the latest cache.
+    /// Gives a job the cache of the newest version. Without that, the job compares all files with the closest other one.
     fn read_cache(&self, folder: Option<&FolderInfo>, job: &mut UploadJob) {
         let Ok(directory) = self.cache_directory() else {
             return;
         };
         let read = |path: &PathBuf| FileCache::from_bytes(&fs::read(path).ok()?);
-        let base = folder.and_then(|folder| target_root(&folder.newest.target));
-        let of_base = base.and_then(|base| read(&directory.join(base.to_string())));
+        let base = folder.and_then(|folder| Some(target_root(&folder.newest.target)?.to_string()));
+        let of_base = base.as_ref().and_then(|base| read(&directory.join(base)));
         job.read_all = self.read_all || of_base.is_none();
-        let latest = || {
+        let closest = || {
             // A failing disk may be mounted at another place now.
             let mut places = list_files(directory.parent()?);
             places.retain(|place| {
@@ -176,11 +176,13 @@ impl SaveArgs {
                 name.is_some_and(|(name, _)| name == self.name)
             });
             places.sort_by_key(|place| *place != directory);
-            places
+            let of_base = places
                 .iter()
-                .find_map(|place| list_files(place).iter().find_map(read))
+                .filter_map(|place| Some(place.join(base.as_ref()?)));
+            let others = places.iter().flat_map(|place| list_files(place));
+            of_base.chain(others).find_map(|path| read(&path))
         };
-        job.cache = of_base.or_else(latest).unwrap_or_default();
+        job.cache = of_base.or_else(closest).unwrap_or_default();
     }
 
     fn keep_cache(&self, report: &UploadReport) {

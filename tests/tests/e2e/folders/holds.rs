@@ -1,6 +1,6 @@
 //! Versions that the retention must not end.
 
-use std::{fs, os::unix::fs::symlink, process::Command, time::SystemTime};
+use std::{fs, os::unix::fs::symlink, path::Path, process::Command, time::SystemTime};
 
 use ipfs_cluster_protocol::id::Cid;
 use ipfs_cluster_tests::{Cluster, Setup, tenants::start_with_login};
@@ -107,6 +107,15 @@ fn version_without_a_pin_pushes_out_no_other() {
     });
 }
 
+fn replace_cid(cache: &Path, old: &[u8], new: &[u8]) {
+    let mut bytes = fs::read(cache).unwrap();
+    bytes.truncate(bytes.len() - 32);
+    let at = bytes.windows(old.len()).position(|cid| cid == old).unwrap();
+    bytes[at..at + old.len()].copy_from_slice(new);
+    bytes.extend(Sha256::digest([b"file cache 1", &bytes[..]].concat()));
+    fs::write(cache, bytes).unwrap();
+}
+
 /// The test cannot damage a disk, so it lets the cache expect other content.
 #[test]
 fn file_that_differs_with_the_same_times_keeps_all_versions() {
@@ -128,12 +137,7 @@ fn file_that_differs_with_the_same_times_keeps_all_versions() {
         let caches = fs::read_dir(peer.dir.join("cache/ipfs-cluster/folders")).unwrap();
         let cache = caches.last().unwrap().unwrap().path();
         let cache = cache.join(saved["cid"].as_str().unwrap());
-        let mut bytes = fs::read(&cache).unwrap();
-        bytes.truncate(bytes.len() - 32);
-        let at = bytes.windows(bad.len()).position(|cid| cid == bad).unwrap();
-        bytes[at..at + bad.len()].copy_from_slice(&good);
-        bytes.extend(Sha256::digest([b"file cache 1", &bytes[..]].concat()));
-        fs::write(&cache, bytes).unwrap();
+        replace_cid(&cache, &bad, &good);
 
         let at = |path| peer.dir.join(path);
         let steps = [
